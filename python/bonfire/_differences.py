@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dis
+import linecache
 import os
 import re
 import sys
@@ -18,6 +19,7 @@ _NAMED_MAX = 10
 _WRITES = re.compile(r"""["'][wax][bt]?["']|\.write|save|dump\(|\.to_\w+\(""")
 # With these, code would not fail if a folder is missing.
 _LISTS_FOLDERS = {"glob", "iglob", "rglob", "listdir", "scandir", "iterdir", "walk"}
+_PROBES = {"exists", "isfile", "is_file"}
 
 
 def returns_value(code: CodeType | None) -> bool:
@@ -40,6 +42,25 @@ def missing_variables(code: str, passed: set[str]) -> Iterator[str]:
             is_secret = re.search("TOKEN|SECRET|PASSW|_KEY", name.upper())
             key = "secrets" if is_secret else "env"
             yield f'trials may not get the variable {name}; pass it with spec={{"{key}": ["{name}"]}}'
+
+
+def frozen_values(parts: Iterable[str]) -> Iterator[str]:
+    """Variables of the script with a value of `bonfire` that is another one in each trial."""
+    script = vars(sys.modules["__main__"]).get("__file__")
+    # A notebook has its cells there.
+    files = [script] if script else list(linecache.cache)
+    text = "".join(line for file in files for line in linecache.getlines(file))
+    imported = " ".join(
+        re.findall(r"^from bonfire import (\([^)]*|.*)", text, re.MULTILINE)
+    )
+    for name in ("seed", "resume", "data"):
+        copies = re.findall(rf"^(\w+) = bonfire\.{name}\b", text, re.MULTILINE)
+        copies += [
+            new or name for new in re.findall(rf"\b{name}\b(?: as (\w+))?", imported)
+        ]
+        for copy in sorted(set(copies)):
+            if f"the variable {copy}" in parts:
+                yield f"{copy} has the same value in all trials; write bonfire.{name} inside the function"
 
 
 def changed_libraries(libraries: set[str], names: set[str]) -> Iterator[str]:
@@ -104,11 +125,14 @@ def missing_files(
         name = os.path.dirname(start) if rest else text
         if not name.strip("./ ") or os.path.isabs(name):
             continue
+        # f"parts/{i}.csv" has the text "parts/".
+        is_probed = (rest or text.endswith("/")) and names & _PROBES
+        searches = is_probed or names & _LISTS_FOLDERS
         for base in bases if "__file__" in names else bases[:1]:
             path = Path(os.path.abspath(base / name))
             if os.path.isfile(path) and path not in sent:
                 is_missing = not _is_output(text, code)
-            elif names & _LISTS_FOLDERS and path not in above:
+            elif searches and path not in above:
                 is_missing = (
                     os.path.isdir(path) and is_sent(path) and any(path.iterdir())
                 )

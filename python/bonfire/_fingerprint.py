@@ -6,6 +6,7 @@ addresses of tensors, and the order of sets, which all differ in the next proces
 
 from __future__ import annotations
 
+import argparse
 import hashlib
 import pickle
 import sys
@@ -86,7 +87,10 @@ class Fingerprint:
             self.switches[part] = value
         # What is sent by value notes itself, and modules are compared by their files.
         is_noted = any(value is other for other in self.definitions)
-        if not is_noted and not isinstance(value, ModuleType):
+        if type(value) is argparse.Namespace:
+            for name, option in vars(value).items():
+                self._note(f"{part}.{name}", self._within(part, option))
+        elif not is_noted and not isinstance(value, ModuleType):
             self._note(part, digest)
         return digest
 

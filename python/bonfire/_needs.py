@@ -315,6 +315,7 @@ class Needs:
         code = "".join([self.modules.text, *lines])
         yield from _differences.missing_variables(code, variables)
         yield from _differences.changed_libraries(self.modules.libraries, self.names)
+        yield from _differences.frozen_values(self.fingerprint.parts)
         has_gpu = bool(content.get("resources", {}).get("gpu"))
         yield from _differences.wrong_devices(self.fingerprint, has_gpu)
         yield from _differences.missing_files(self.texts, self.names, code, self.layout)

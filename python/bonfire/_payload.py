@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import importlib.util
 import json
 import mmap
 import os
@@ -219,7 +220,12 @@ def differences(plan: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """How this machine differs from the caller's: a topic and a text for each warning."""
     machine = os.uname().nodename
     for library, wanted in plan["versions"].items():
-        if (found := version_of(library)) not in (None, wanted):
+        if library not in sys.modules and not importlib.util.find_spec(library):
+            yield (
+                f"version-of-{library}",
+                f"trials on {machine} use {sys.executable}, which lacks {library}; start the worker with the Python of the caller of tune, or use setup",
+            )
+        elif (found := version_of(library)) not in (None, wanted):
             yield (
                 f"version-of-{library}",
                 (

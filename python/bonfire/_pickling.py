@@ -71,7 +71,9 @@ class Rules:
             if module in modules and name in vars(modules[module])
         }
         self._bound = {id(vars(modules[name])) for name in bound}
-        self._storages: dict[tuple[int, int], Call] = {}
+        self._storages: dict[tuple[Any, ...], Call] = {}
+        # So that no other storage gets the address of one of these.
+        self._alive: list[object] = []
         for name in ("__main__", *bound):
             namespace = Call(vars, Call(importlib.import_module, name))
             self.base.globals_ref[id(vars(modules[name]))] = namespace
@@ -128,10 +130,17 @@ class Rules:
     def _storage(self, typed: Any) -> Any:
         """PyTorch would copy the numbers into the pickle."""
         raw, torch = typed._untyped_storage, sys.modules["torch"]
-        if raw.device.type != "cpu" or raw.nbytes() < _MAPPED_BYTES_MIN:
+        if raw.device.type != "cpu" or not raw.nbytes():
             return NotImplemented
         # Views of one tensor still share it in a trial.
-        key = raw.data_ptr(), raw.nbytes()
+        key: tuple[Any, ...] = raw.data_ptr(), raw.nbytes()
+        if raw.nbytes() < _MAPPED_BYTES_MIN:
+            key += (typed.dtype,)
+            if key not in self._storages:
+                load, arguments = typed.__reduce__()
+                self._storages[key] = Call(load, *arguments)
+                self._alive.append(raw)
+            return operator.itemgetter(0), ([self._storages[key]],)
         if key not in self._storages:
             as_bytes = functools.partial(torch.frombuffer, dtype=torch.uint8)
             tensor = Call(as_bytes, pickle.PickleBuffer(bytes_of_storage(raw)))

@@ -9,6 +9,7 @@ import shutil
 import tempfile
 import zipfile
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
@@ -46,7 +47,7 @@ class TrialError(RuntimeError):
 
 
 class _Current:
-    """A field that is read anew while the sweep runs in the background. Otherwise, an attribute of the sweep hides it."""
+    """A field that is read anew until a sweep in the background has ended. Otherwise, an attribute of the sweep hides it."""
 
     def __set_name__(self, _: type, name: str) -> None:
         self.name = name
@@ -275,7 +276,7 @@ class Sweep:
         return f"{self.name}: {state}, {len(trials)} trials"
 
     def _is_live(self) -> bool:
-        return self._run is not None and self._document["state"] == "running"
+        return bool(self._run) and self._document["state"] in ("running", "paused")
 
     def _now(self) -> Sweep:
         if self._is_live():
@@ -431,16 +432,30 @@ def load(
     """An earlier sweep, or one that is running.
 
     Args:
-        name: Its whole name. A `name=` or the name of a function means the newest such sweep.
+        name: Its whole name. A `name=` or the name of a function means your newest such sweep.
         coordinator: The address of its fleet.
         token_file: The file with your token for that fleet.
         data: Its results folder, if it is on no fleet; by default `./bonfire-data`.
     """
     connection = Connection(coordinator, token_file, data)
-    names = [row["sweep"] for row in connection.read("sweep", "list")]
-    if name not in names:
-        name = [name, *(one for one in names if one.rsplit("-", 1)[0] == name)][-1]
+    rows = connection.read("sweep", "list")
+    named = [row for row in rows if row["sweep"].rsplit("-", 1)[0] == name]
+    if named and name not in (row["sweep"] for row in rows):
+        name = _newest_own(connection, named)
     return Sweep(connection, connection.read("sweep", "show", name))
+
+
+def _newest_own(connection: Connection, rows: list[Document]) -> str:
+    """In a team, many sweeps have the name `objective`."""
+    newest, me = rows[-1], None
+    if any(row.get("owner") for row in rows):
+        with suppress(LookupError):  # the caller has no sweep
+            me = connection.read("sweep", "show", "last").get("owner")
+    if own := [row for row in rows if row.get("owner") == me]:
+        return str(own[-1]["sweep"])
+    if owner := newest.get("owner"):
+        Progress(quiet=False).note(f"note: {newest['sweep']} is a sweep of {owner}")
+    return str(newest["sweep"])
 
 
 def sweep_of(run: Run, document: Document | None, choices: Choices) -> Sweep:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ._earlier import Record
+from ._progress import Progress
 from ._running import Document
 
 _ROWS_SHOWN = 10
@@ -54,13 +55,20 @@ def rows(document: Document) -> list[list[str]]:
 def best_checkpoint(sweep: Document, trial: Document) -> list[str]:
     """How `checkpoint export` names it."""
     rated = [one for one in trial["checkpoints"] if one["value"] is not None]
-    if rated and _counts_returned(sweep):
-        # `--best` would give the last one. But a function may return a value from before a pause, and a failed one returns none.
-        sign = -1 if sweep["objective"]["goal"] == "maximize" else 1
-        best = min(rated, key=lambda one: (sign * one["value"], one["step"]))
-        if trial["value"] in (None, best["value"]):
-            return [f"{trial['trial']}@{best['step']}"]
-    return [trial["trial"], "--best"] if rated else [trial["trial"]]
+    if not rated:
+        return [trial["trial"]]
+    sign = -1 if sweep["objective"]["goal"] == "maximize" else 1
+    best = min(rated, key=lambda one: (sign * one["value"], one["step"]))
+    is_equal = trial["value"] in (None, best["value"])
+    # `--best` would give the last one. But a function may return a value from before a pause, and a failed one returns none.
+    if is_equal and _counts_returned(sweep):
+        return [f"{trial['trial']}@{best['step']}"]
+    if not is_equal and Record.of(sweep) and not sweep["objective"].get("value"):
+        Progress(quiet=False).warn(
+            f"warning: {trial['trial']} has the value {trial['value']:.6g}, "
+            f"but its best checkpoint has {best['value']:.6g}; call bonfire.save in each epoch"
+        )
+    return [trial["trial"], "--best"]
 
 
 def _counts_returned(sweep: Document) -> bool:

@@ -9,7 +9,7 @@ import re
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Literal
 
@@ -24,6 +24,8 @@ from ._space import Space, paths_of
 
 Goal = Literal["minimize", "maximize"]
 _SPEC = ".bonfire-spec"
+# Trials in this process may change variables, as with `results.append(x)`. By the digest after them, the identity before.
+_before_trials: dict[str, tuple[str, dict[str, str]]] = {}
 
 
 def tune(
@@ -140,7 +142,10 @@ def tune(
     if in_process and document is None:
         from ._in_process import Trials
 
-        document = Trials(run, function, described, content).run_all()
+        try:
+            document = Trials(run, function, described, content).run_all()
+        finally:
+            request.note_own_changes()
     return sweep_of(run, document, described.choices)
 
 
@@ -208,10 +213,9 @@ class _Request:
         from ._in_process import external_spec
 
         self.spec = external_spec(content, progress.warn)
-        choices, train = self.space.choices, content.get("train", {})
-        whole, parts = _function.identify(
-            self.function, choices, self.metrics, self.files
-        )
+        train, now = content.get("train", {}), self._identify()
+        self.identity = _before_trials.get(now[0], now)
+        whole, parts = self.identity[0], dict(self.identity[1])
         # The spec has no place for these.
         parts.update((f"the setting train.{key}", digest(train[key])) for key in train)
         both = digest([whole, self.space.parameters, train])
@@ -219,6 +223,15 @@ class _Request:
         compared = {key: content[key] for key in self.spec.keys() & content.keys()}
         parts["in_process"] = digest(True)
         self.record = Record.new(parts, compared, self.space.groups)
+
+    def note_own_changes(self) -> None:
+        """Lets the same call find its sweep, whatever its trials in this process have changed."""
+        with suppress(OSError):  # one of its files is gone
+            _before_trials[self._identify()[0]] = self.identity
+
+    def _identify(self) -> tuple[str, dict[str, str]]:
+        choices = self.space.choices
+        return _function.identify(self.function, choices, self.metrics, self.files)
 
     def continue_or_start(self, run: Run, resume: bool) -> Document:
         if resume:

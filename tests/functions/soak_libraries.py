@@ -41,6 +41,8 @@ torch.set_default_dtype(torch.float64)
 torch.manual_seed(0)
 rows = torch.rand(800_000, 4)
 first = rows[:64]
+small = torch.zeros(4)
+view = small[:2]
 class Net(torch.nn.Linear):
     def __init__(self): super().__init__(4, 1)
 class Rows(torch.utils.data.Dataset):
@@ -51,7 +53,8 @@ def seed_everything(seed):
     torch.backends.cudnn.deterministic = True
 def train(lr):
     seed_everything(1)
-    rows[0, 0] = 1
+    rows[0, 0] = small[0] = 1
+    assert view[0] == 1
     net = Net()
     for batch in torch.utils.data.DataLoader(Rows(), 16, shuffle=True):
         net.zero_grad()

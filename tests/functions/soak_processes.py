@@ -3,10 +3,11 @@
 import contextlib
 import json
 import os
+import subprocess
 from pathlib import Path
 
 import test_tune
-from fleet import fleet
+from fleet import BONFIRE, fleet
 from lab import open_lab
 from test_tune import GRID, script, values
 
@@ -109,3 +110,19 @@ def test_the_process_that_waits_for_the_next_trial_may_be_killed(bonfire):
 
     sweep = bonfire.tune(objective, {"x": [1, 2, 3, 4]}, parallel=1, **GRID)
     assert values(sweep) == [1, 2, 3, 4] and {trial["attempts"] for trial in sweep.trials} == {1}
+
+
+def test_load_prefers_the_sweeps_of_its_caller(bonfire, tmp_path, capsys):
+    with fleet(tmp_path / "data", "--workers", "1") as running:
+
+        def as_user(name):
+            create = [BONFIRE, "token", "create", name, "--role", "submitter", "--data", running.data]
+            (tmp_path / name).write_bytes(subprocess.check_output(create))
+            return {"coordinator": running.url, "token_file": tmp_path / name}
+
+        ann, bob, carl = map(as_user, ["ann", "bob", "carl"])
+        older, newer = (bonfire.tune(lambda x: x, {"x": [1]}, name="objective", **who, **GRID) for who in (bob, ann))
+        assert [bonfire.load("objective", **who).name for who in (bob, ann)] == [older.name, newer.name]
+        assert "is a sweep of" not in capsys.readouterr().err
+        assert bonfire.load("objective", **carl).name == newer.name
+        assert f"{newer.name} is a sweep of ann" in capsys.readouterr().err

@@ -1,5 +1,6 @@
 """Where a trial of `bonfire.tune` needs more than a call of its function. tests/functions compares the two."""
 
+import argparse
 import importlib
 import os
 import random
@@ -107,6 +108,17 @@ def test_what_cannot_be_made_equal_is_named(bonfire, own, tmp_path):
     )
 
 
+def test_frozen_seeds_probed_files_and_options_are_named(bonfire, tmp_path, monkeypatch):
+    Path("parts").mkdir()
+    Path("parts/0.csv").touch()
+    Path("main.py").write_text("from bonfire import log, seed\nDATA = bonfire.data\n")
+    monkeypatch.setattr(sys.modules["__main__"], "__file__", os.path.abspath("main.py"), raising=False)
+    seed, args = 17, argparse.Namespace(trials=4)
+    told = warnings_of(lambda i: (seed, os.path.exists(f"parts/{i}.csv")), tmp_path)
+    assert "write bonfire.seed inside" in told and "do not get parts;" in told and "DATA" not in told
+    assert "the variable args.trials" in identity(lambda: args, tmp_path)
+
+
 def test_changes_of_libraries_are_named(bonfire, tmp_path, monkeypatch):
     def objective():
         try:
@@ -121,6 +133,16 @@ def test_changes_of_libraries_are_named(bonfire, tmp_path, monkeypatch):
         warnings.simplefilter("error", UserWarning)
         told = warnings_of(objective, tmp_path)
     assert "set random.gauss," in told and "set random.Random.gauss," in told and "warnings into errors" in told
+
+
+def test_a_checkpoint_of_another_value_is_named(bonfire, capsys):
+    def objective(x):
+        Path("model").touch()
+        bonfire.save("model")
+        yield from (2, 1)
+
+    bonfire.tune(objective, {"x": [1]}, **GRID).checkpoint()
+    assert "has the value 1, but its best checkpoint has 2;" in capsys.readouterr().err
 
 
 def test_the_second_import_destroys_nothing(bonfire, own, tmp_path, monkeypatch):

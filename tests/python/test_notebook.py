@@ -105,6 +105,7 @@ def test_a_sweep_runs_in_the_background_and_continues_with_other_steering(bonfir
     again = bonfire.tune(objective, space, spec={"resources.priority": 3}, wait=False, **GRID)
     printed = capsys.readouterr().err
     assert again.name == sweep.name and "priority from 0 to 3" in printed and "parallel from 1 to none" in printed
+    assert sweep.state == "running"
     other = bonfire.tune(objective, {"x": [1]}, wait=False, **GRID)
     assert f"since {sweep.name}: the space of x" in capsys.readouterr().err
     other.cancel()
@@ -223,10 +224,11 @@ def test_the_checkpoint_has_the_returned_value(bonfire, in_process):
 
 
 def test_trials_in_this_process_raise_and_continue(bonfire, monkeypatch):
-    lock = threading.Lock()
+    lock, seen = threading.Lock(), []
     monkeypatch.setattr(sys, "failures", [KeyboardInterrupt(), ZeroDivisionError("of x")], raising=False)
 
     def objective(x):
+        seen.append(x)
         with lock:
             if x == 2 and vars(sys)["failures"]:
                 raise vars(sys)["failures"].pop(0)
