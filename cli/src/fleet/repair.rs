@@ -39,6 +39,7 @@ pub async fn set_aside(
         let lines: Vec<String> = unsaved.iter().map(describe_loss).collect();
         let result = json!({ "worker": found.worker, "unsaved": unsaved });
         return print_result(&result, || match lines.is_empty() {
+            true if silent.is_some() => "it is not known which trials lose work".to_owned(),
             true => format!("no trial on {} loses work", target.name(&found.worker)),
             false => lines.join("\n"),
         });

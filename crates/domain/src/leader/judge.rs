@@ -237,6 +237,14 @@ impl Leader {
                 let is_first_of_job = sweep.spec.search.is_none() && earlier.is_empty();
                 return has_gpu && (is_first_of_job || self.is_gpu_suspect(cluster, id, &incident));
             }
+            // It has failed on this worker twice, while other trials of its sweep have run well there in between.
+            let is_own_fault = |one: &&Incident| {
+                one.site.worker == incident.site.worker
+                    && (one.verdict == Verdict::Cleared || one.is_of_gpus)
+            };
+            if earlier.iter().any(is_own_fault) {
+                return false;
+            }
             let works = self.health.works(time, sweep, &incident);
             let seems_broken = !works && sweep.count(TrialState::Failed) > 0;
             incident.awaits_repair

@@ -122,6 +122,10 @@ fn a_grid_with_bad_points_goes_on_while_the_other_machine_is_busy() {
     room.pass(300);
     let completed = room.sweep(sweep).count(TrialState::Completed);
     assert!(completed > 4, "{}", why(&room, sweep));
+    room.pass(1_200);
+    let trials = room.sweep(sweep).trials();
+    assert!(trials.iter().all(|trial| trial.attempt.0 <= 2));
+    assert!(room.sweep(sweep).count(TrialState::Failed) > 0);
 }
 
 #[test]
