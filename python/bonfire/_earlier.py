@@ -111,6 +111,10 @@ class Earlier:
             name, state = document["sweep"], document["state"]
             if state != "completed":
                 self.obstacle = f"{name} is {state}"
+                if state == "failed" and not self.record.variables:
+                    self.obstacle += (
+                        f"; `bonfire sweep resume {name}` continues that one"
+                    )
                 return None
             self.run.progress.note(
                 f"{name} has already done this; resume=False runs it again"

@@ -9,7 +9,6 @@ import shutil
 import tempfile
 import zipfile
 from collections import Counter
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
@@ -447,15 +446,15 @@ def load(
 
 def _newest_own(connection: Connection, rows: list[Document]) -> str:
     """In a team, many sweeps have the name `objective`."""
-    newest, me = rows[-1], None
-    if any(row.get("owner") for row in rows):
-        with suppress(LookupError):  # the caller has no sweep
-            me = connection.read("sweep", "show", "last").get("owner")
-    if own := [row for row in rows if row.get("owner") == me]:
-        return str(own[-1]["sweep"])
-    if owner := newest.get("owner"):
-        Progress(quiet=False).note(f"note: {newest['sweep']} is a sweep of {owner}")
-    return str(newest["sweep"])
+    owners = {row.get("owner") for row in rows}
+    if owners == {None}:
+        return str(rows[-1]["sweep"])
+    # That is the caller, unless the caller has no sweep yet.
+    me = connection.read("sweep", "show", "last").get("owner")
+    row = [rows[-1], *(row for row in rows if row.get("owner") == me)][-1]
+    if owners != {me} and row.get("owner"):
+        Progress(quiet=False).note(f"note: {row['sweep']} is a sweep of {row['owner']}")
+    return str(row["sweep"])
 
 
 def sweep_of(run: Run, document: Document | None, choices: Choices) -> Sweep:

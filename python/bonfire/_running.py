@@ -15,6 +15,8 @@ from ._progress import Progress
 
 Document = dict[str, Any]
 _SHOW_SECONDS = 0.2
+# Workers take a function for a command.
+_FOR_FUNCTIONS = ('with [--resume, "{resume}"] in command', "from bonfire.resume")
 
 
 class Run:
@@ -138,6 +140,8 @@ class Run:
 
     def _show(self, message: Message) -> None:
         kind, text = message["kind"], self._render(message)
+        if self._hides_spec:
+            text = text.replace(*_FOR_FUNCTIONS)
         # The user is doing something else by now.
         is_silent = self._has_begun.is_set()
         if kind in ("warning", "notice"):

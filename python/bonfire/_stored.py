@@ -50,7 +50,7 @@ def store(
 
 
 def remove_unused(connection: Connection) -> None:
-    """Keeps those of running sweeps, and of paused ones that are the newest of their name."""
+    """Keeps those of running sweeps, and of paused and failed ones that are the newest of their name."""
     parent = connection.data / _STORE
     if connection.is_remote or not parent.is_dir():
         return
@@ -64,12 +64,12 @@ def remove_unused(connection: Connection) -> None:
         abandoned = {}
         for row in rows:
             record = Record.of(row)
-            if record is None or row["state"] not in ("running", "paused"):
+            if record is None or row["state"] not in ("running", "paused", "failed"):
                 continue
-            if row["state"] == "paused" and row not in newest:
-                abandoned[record.variables] = row["sweep"]
-            else:
+            if row["state"] == "running" or row in newest:
                 idle.discard(record.variables)
+            elif row["state"] == "paused":
+                abandoned[record.variables] = row["sweep"]
         for digest in idle:
             shutil.rmtree(parent / digest)
             if digest in abandoned:

@@ -123,6 +123,6 @@ def test_load_prefers_the_sweeps_of_its_caller(bonfire, tmp_path, capsys):
         ann, bob, carl = map(as_user, ["ann", "bob", "carl"])
         older, newer = (bonfire.tune(lambda x: x, {"x": [1]}, name="objective", **who, **GRID) for who in (bob, ann))
         assert [bonfire.load("objective", **who).name for who in (bob, ann)] == [older.name, newer.name]
-        assert "is a sweep of" not in capsys.readouterr().err
+        assert f"{older.name} is a sweep of bob" in capsys.readouterr().err
         assert bonfire.load("objective", **carl).name == newer.name
         assert f"{newer.name} is a sweep of ann" in capsys.readouterr().err
