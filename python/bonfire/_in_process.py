@@ -20,8 +20,8 @@ import bonfire
 from ._earlier import Spec, digest
 from ._results import CHECKPOINT
 from ._running import Document, Run
-from ._space import Space, arguments_of
-from ._trial import _seed
+from ._space import Space, arguments_of, paths_of
+from ._trial import _seed, nest
 from ._values import metrics_of
 
 _KEPT = {"kind", "version", "name", "search", "tracking", "description", "notify"}
@@ -56,6 +56,15 @@ def external_spec(spec: Spec, warn: Callable[[str], None]) -> Spec:
     kept = {key: value for key, value in spec.items() if key in _KEPT}
     # A trial in a debugger has no deadline.
     return {**kept, "search": search, "trials": "external", "limits": {"time": "none"}}
+
+
+def _copy(value: Any) -> Any:
+    """The function may change a list among its choices. Other objects keep their identity."""
+    if type(value) is dict:
+        return {key: _copy(item) for key, item in value.items()}
+    if type(value) is list:
+        return list(map(_copy, value))
+    return set(value) if type(value) is set else value
 
 
 class Trials:
@@ -125,10 +134,11 @@ class _Trial:
         self.best_saved: float | None = None
 
     def run(self) -> None:
-        space, parameters = self.trials.space, self.given["parameters"]
+        space = self.trials.space
+        flat = _copy(arguments_of(self.given["parameters"], space.choices, []))
         try:
-            with self._as_trial(arguments_of(parameters, space.choices, [])):
-                arguments = arguments_of(parameters, space.choices, space.groups)
+            with self._as_trial(flat):
+                arguments = nest(flat, paths_of(flat, space.groups))
                 result = self.trials.function(**arguments)
                 if inspect.isgenerator(result):
                     self._iterate(result)

@@ -183,7 +183,7 @@ class Needs:
         if (options := self.arguments()[1:]) and "ipykernel" not in sys.modules:
             found["the options of the script"] = repr(options).encode()
         for name, value in self.settings.items():
-            if name != "sys.setrecursionlimit":
+            if name not in ("sys.setrecursionlimit", "logging.basicConfig"):
                 found[f"the setting {name}"] = repr(value).encode()
         return found
 

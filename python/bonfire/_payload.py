@@ -46,12 +46,25 @@ def _options_of_pandas(pandas: Any) -> dict[str, Any]:
     }
 
 
+def _level_of_log(logging: Any) -> int | None:
+    """None unless it shows more than warnings."""
+    root = logging.root
+    return root.level if root.handlers and root.level < logging.WARNING else None
+
+
+def _show_log(logging: Any, level: int | None) -> None:
+    if level is not None:
+        logging.basicConfig()
+        logging.root.setLevel(level)
+
+
 SETTINGS: dict[str, _Setting] = {
     "sys.setrecursionlimit": (
         "sys",
         lambda m: m.getrecursionlimit(),
         lambda m, value: m.setrecursionlimit(value),
     ),
+    "logging.basicConfig": ("logging", _level_of_log, _show_log),
     "numpy.seterr": ("numpy", lambda m: m.geterr(), lambda m, v: m.seterr(**v)),
     "pandas.set_option": (
         "pandas",

@@ -104,6 +104,7 @@ class Sweep:
             raise RuntimeError(
                 f"nothing runs the trials of {self.name}; continue it with the call that has started it"
             )
+        _stored.remove_unused(self._connection)
         return self._report(progress, ("completed", "paused", "cancelled"))
 
     def pause(self) -> None:

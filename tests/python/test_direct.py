@@ -2,6 +2,7 @@
 
 import argparse
 import importlib
+import logging
 import os
 import random
 import sys
@@ -243,13 +244,16 @@ def test_a_large_array_is_stored_once_and_mapped(bonfire, tmp_path):
         warnings_of(lambda: features, tmp_path)
 
 
-def test_with_several_objectives_the_returned_values_count(bonfire):
+def test_with_several_objectives_the_returned_values_count(bonfire, caplog):
+    caplog.set_level(logging.INFO)
+
     def objective(x):
+        logging.getLogger("training").info("has begun")
         bonfire.log(step=1, loss=0, size=0)
         return x, 5
 
     sweep = bonfire.tune(objective, {"x": [2]}, goal={"loss": "minimize", "size": "minimize"}, sampler="grid")
-    assert sweep.trials[0]["values"] == [2, 5]
+    assert sweep.trials[0]["values"] == [2, 5] and "has begun" in sweep.log(0)
 
 
 def test_another_version_of_a_library_is_named(bonfire, tmp_path, monkeypatch, capsys):

@@ -156,7 +156,9 @@ except KeyboardInterrupt:
 def test_nested_spaces_with_objects_as_choices(bonfire, in_process):
     def objective(shape, optimizer):
         assert ("momentum" in optimizer["more"]) == (optimizer["kind"] is numpy.sqrt)
-        return optimizer["kind"](optimizer["more"]["min"]) + len(shape or ()) - optimizer["more"].get("momentum", 0)
+        size = len(shape or ())
+        (shape or []).append(1)
+        return optimizer["kind"](optimizer["more"]["min"]) + size - optimizer["more"].get("momentum", 0)
 
     more = {"min": [4], "momentum": {"values": [9], "when": {"optimizer": {"kind": numpy.sqrt}}}}
     space = {"shape": [[8, 8], None], "optimizer": {"kind": [numpy.square, numpy.sqrt], "more": more}}
