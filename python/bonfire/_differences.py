@@ -33,14 +33,17 @@ def returns_value(code: CodeType | None) -> bool:
     return False
 
 
+def is_secret(variable: str) -> bool:
+    return bool(re.search("TOKEN|SECRET|PASSW|_KEY", variable.upper()))
+
+
 def missing_variables(code: str, passed: set[str]) -> Iterator[str]:
     read = re.findall(
         r"""(?:environ\.get\(|getenv\(|environ\[)["'](\w+)["'](?!\] *=[^=])""", code
     )
     for name in sorted(set(read) & os.environ.keys() - passed - {"PATH", "HOME"}):
         if not name.startswith("BONFIRE_"):
-            is_secret = re.search("TOKEN|SECRET|PASSW|_KEY", name.upper())
-            key = "secrets" if is_secret else "env"
+            key = "secrets" if is_secret(name) else "env"
             yield f'trials may not get the variable {name}; pass it with spec={{"{key}": ["{name}"]}}'
 
 

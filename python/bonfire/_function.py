@@ -77,7 +77,8 @@ def pack(
     counting, settings = _count_returned(needs, metrics, content)
     plan |= needs.plan(is_same_python)
     plan |= {"metrics": metrics, "nested": nested or {}, **counting}
-    packed = Packed(*_identity(needs, metrics, nested), listed, settings)
+    identity = _identity(needs, metrics, nested, content.get("env", ()))
+    packed = Packed(*identity, listed, settings)
     arrays = needs.dump(own / _payload.PICKLE, is_local and "image" not in content)
     size = _pickling.size_of(arrays, own)
     room = _UPLOADED_BYTES_MAX - sum(p.stat().st_size for p in needs.layout.sent())
@@ -108,15 +109,18 @@ def identify(
     files: Iterable[str | os.PathLike[str]],
 ) -> tuple[str, dict[str, str]]:
     """`Packed.digest` and `Packed.parts` of a function that is not sent, and so may use anything."""
-    return _identity(
-        Needs(function, choices, Layout(files), is_lenient=True), metrics, None
-    )
+    needs = Needs(function, choices, Layout(files), is_lenient=True)
+    reads_environment = needs.names & {"environ", "getenv"}
+    return _identity(needs, metrics, None, os.environ if reads_environment else ())
 
 
 def _identity(
-    needs: Needs, metrics: list[str], nested: Mapping[str, list[str]] | None
+    needs: Needs,
+    metrics: list[str],
+    nested: Mapping[str, list[str]] | None,
+    passed: Iterable[str],
 ) -> tuple[str, dict[str, str]]:
-    parts = needs.parts() | {"the goal": repr(metrics).encode()}
+    parts = needs.parts(passed) | {"the goal": repr(metrics).encode()}
     parts |= {"the nesting of the space": repr(nested).encode()} if nested else {}
     named = {
         name: hashlib.sha256(part).hexdigest()[:16] for name, part in parts.items()

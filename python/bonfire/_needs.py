@@ -10,7 +10,7 @@ import linecache
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path, PurePath
 from types import CodeType
@@ -176,12 +176,18 @@ class Needs:
                     found[name] = json.loads(json.dumps(read(sys.modules[module])))
         return found
 
-    def parts(self) -> dict[str, bytes]:
+    def parts(self, passed: Iterable[str]) -> dict[str, bytes]:
+        """passed: the environment variables that trials get from this process."""
         found = {**self.fingerprint.parts, **self.layout.digests()}
         found["the version of Python"] = PYTHON.encode()
         # The options of a notebook's kernel name a file that is new after each restart.
         if (options := self.arguments()[1:]) and "ipykernel" not in sys.modules:
             found["the options of the script"] = repr(options).encode()
+        for name in sorted(self.texts.intersection(passed, os.environ) - {"PATH"}):
+            if not _differences.is_secret(name):
+                found[f"the environment variable {name}"] = os.fsencode(
+                    os.environ[name]
+                )
         for name, value in self.settings.items():
             if name not in ("sys.setrecursionlimit", "logging.basicConfig"):
                 found[f"the setting {name}"] = repr(value).encode()

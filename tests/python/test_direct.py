@@ -35,9 +35,9 @@ def own(bonfire, monkeypatch):
     return write
 
 
-def identity(function, tmp_path):
+def identity(function, tmp_path, **content):
     folder = tmp_path / str(random.random())
-    return importlib.import_module("bonfire._function").pack(folder, function, {}, ["value"], [], {}, print).parts
+    return importlib.import_module("bonfire._function").pack(folder, function, {}, ["value"], [], content, print).parts
 
 
 def warnings_of(function, tmp_path, files=(), **content):
@@ -118,6 +118,11 @@ def test_frozen_seeds_probed_files_and_options_are_named(bonfire, tmp_path, monk
     told = warnings_of(lambda i: (seed, os.path.exists(f"parts/{i}.csv")), tmp_path)
     assert "write bonfire.seed inside" in told and "do not get parts;" in told and "DATA" not in told
     assert "the variable args.trials" in identity(lambda: args, tmp_path)
+    seen = []
+    for value in "12":
+        monkeypatch.setenv("DATASET", value)
+        seen.append(identity(lambda: os.getenv("DATASET"), tmp_path, env=["DATASET"]))
+    assert [part for part in seen[0] if seen[0][part] != seen[1][part]] == ["the environment variable DATASET"]
 
 
 def test_changes_of_libraries_are_named(bonfire, tmp_path, monkeypatch):
