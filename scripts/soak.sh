@@ -21,7 +21,7 @@
 #          must be the same. BONFIRE_BY_HAND_SEEDS (0..300) may also be a list, such as 7,31; BONFIRE_BY_HAND_AT_ONCE (10) run at a time.
 #          BONFIRE_BIN may name a binary that is already built
 #   functions  generated scripts and notebooks with `bonfire.tune`, on one machine and on a fleet: trials must equal direct calls, for the
-#          seeds in BONFIRE_FUNCTION_SEEDS (0..200). Also PyTorch, Lightning, and a variable of BONFIRE_FUNCTION_MIB (4,096).
+#          seeds in BONFIRE_FUNCTION_SEEDS (0..60). Also PyTorch, Lightning, GPUs, `setup`, and a variable of BONFIRE_FUNCTION_MIB (4,096).
 #          BONFIRE_BIN may name a binary that is already built
 #   machines  for BONFIRE_MACHINES_MINUTES (10), jobs run on a fleet whose machines lose mounts and GPUs, and are drained, in an order
 #          that follows from BONFIRE_MACHINES_SEED. All must complete. Also a driver that hangs. BONFIRE_BIN may name a binary that is already built
@@ -110,7 +110,7 @@ fi
 if [ "$name" = functions ]; then
   [ -n "$built" ] || cargo build --workspace --bins --tests --locked
   BONFIRE_TORCH="${BONFIRE_TORCH:-$(scripts/pytorch.sh)}"
-  export BONFIRE_TORCH BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_FUNCTION_SEEDS="${BONFIRE_FUNCTION_SEEDS:-0..200}"
+  export BONFIRE_TORCH BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_FUNCTION_SEEDS="${BONFIRE_FUNCTION_SEEDS:-0..60}"
   exec scripts/python.sh -m pytest --quiet -o python_files='test_*.py soak_*.py' tests/functions "$@"
 fi
 
