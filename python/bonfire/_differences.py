@@ -14,6 +14,7 @@ from types import CodeType, FunctionType
 
 from ._fingerprint import IN_CODE, Fingerprint
 from ._layout import Layout, is_sent
+from ._pickling import CACHED
 
 _NAMED_MAX = 10
 _WRITES = re.compile(r"""["'][wax][bt]?["']|\.write|save|dump\(|\.to_\w+\(""")
@@ -45,6 +46,17 @@ def missing_variables(code: str, passed: set[str]) -> Iterator[str]:
         if not name.startswith("BONFIRE_"):
             key = "secrets" if is_secret(name) else "env"
             yield f'trials may not get the variable {name}; pass it with spec={{"{key}": ["{name}"]}}'
+
+
+def filled_caches(changed: set[str]) -> Iterator[str]:
+    """changed: the modules with changes. A cache in one may have results from before these."""
+    for module in sorted(changed):
+        for name, value in vars(sys.modules[module]).items():
+            if type(value) is CACHED and value.cache_info().currsize:
+                yield (
+                    f"trials compute {module}.{name} again, but its cache here may be from before you changed {module}; "
+                    f"{name}.cache_clear() makes them equal"
+                )
 
 
 def frozen_values(parts: Iterable[str]) -> Iterator[str]:
@@ -134,7 +146,7 @@ def missing_files(
         for base in bases if "__file__" in names else bases[:1]:
             path = Path(os.path.abspath(base / name))
             if os.path.isfile(path) and path not in sent:
-                is_missing = not _is_output(text, code)
+                is_missing = not is_output(text, code)
             elif searches and path not in above:
                 is_missing = (
                     os.path.isdir(path) and is_sent(path) and any(path.iterdir())
@@ -156,7 +168,7 @@ def missing_files(
             yield f'{name} is never sent; pass its variables with spec={{"secrets": [...]}}'
 
 
-def _is_output(name: str, code: str) -> bool:
+def is_output(name: str, code: str) -> bool:
     """Whether the first line that names a file writes it. Then it is only here because of an earlier call."""
     first = re.search(rf"""^.*["']{re.escape(name)}["'].*""", code, re.MULTILINE)
     return bool(first and _WRITES.search(first[0]))

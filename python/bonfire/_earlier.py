@@ -7,7 +7,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
+import os
 from collections.abc import Callable, Iterator, Mapping
+from datetime import datetime
 from typing import Any, NamedTuple
 
 from ._command import NOT_FOUND, to_json
@@ -35,6 +38,8 @@ class Record(NamedTuple):
     """The arguments that are nested spaces."""
     steered: list[str]
     """Those of `_STEERING` that the call has set."""
+    epochs: int | None
+    """Those of the first call."""
     variables: str = ""
     """The folder with its large variables; see `_stored.py`."""
 
@@ -58,7 +63,10 @@ class Record(NamedTuple):
         if rest := listed[_PARTS_MAX:]:
             listed[_PARTS_MAX:] = [("a further file or variable", digest(rest))]
         steered = [path for path in _STEERING if _get(spec, path) is not None]
-        return Record({name: text[:8] for name, text in listed}, groups, steered)
+        short = {name: text[:8] for name, text in listed}
+        return Record(
+            short, groups, steered, json.loads(to_json(_get(spec, "train.epochs")))
+        )
 
     def add_to(self, spec: Spec) -> Spec:
         copy: Spec = json.loads(to_json(spec))
@@ -93,6 +101,24 @@ class Earlier:
             if record and record.parts == self.record.parts and record not in found:
                 found.append(record)
         return found
+
+    def doubts(
+        self, record: Record, inputs: list[str], may_resume: bool
+    ) -> Iterator[str]:
+        """Why the values in the sweep with this record may not be those of the present call."""
+        row = next(row for row in self.rows if Record.of(row) == record)
+        if row["state"] in ("failed", "cancelled"):
+            return
+        name, advice = row["sweep"], "resume=False starts a new sweep"
+        started = datetime.fromisoformat(row["started"].replace("Z", "+00:00"))  # noqa: FURB162, for Python 3.9
+        # The time of the start may be cut to seconds.
+        if new := [f for f in inputs if os.path.getmtime(f) > started.timestamp() + 1]:
+            yield f"{', '.join(new)} has changed since {name} began; {advice}"
+        if not may_resume and (self.record.epochs or 0) > (record.epochs or math.inf):
+            yield (
+                f"the function does not load bonfire.resume, so with more epochs the trials of {name} begin again, "
+                f"and their earlier values still count; {advice}"
+            )
 
     def has_unrecorded(self) -> bool:
         return not all(map(Record.of, self.rows))

@@ -61,6 +61,8 @@ class Fingerprint:
         """Texts and paths, and the parts that have them."""
         self.switches: dict[str, bool] = {}
         """The parts that are True or False."""
+        self.arrays: list[Any] = []
+        """The parts that are NumPy arrays."""
         self.parts: dict[str, bytes] = {}
         """Digests by names for messages, such as "the variable x"."""
         self.sizes: Counter[str] = Counter()
@@ -85,6 +87,8 @@ class Fingerprint:
         digest = self._within(part, value)
         if type(value) is bool:
             self.switches[part] = value
+        elif (type(value).__module__, type(value).__name__) == ("numpy", "ndarray"):
+            self.arrays.append(value)
         # What is sent by value notes itself, and modules are compared by their files.
         is_noted = any(value is other for other in self.definitions)
         if type(value) is argparse.Namespace:

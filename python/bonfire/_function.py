@@ -43,6 +43,10 @@ class Packed:
     """For the spec."""
     settings: dict[str, Any]
     """Further ones for the spec, by their paths."""
+    inputs: list[str]
+    """Files that it may read, but that are not sent."""
+    may_resume: bool
+    """Whether it may load a checkpoint."""
     variables: str = ""
     """The name of the folder with its large variables, if it has one; see `_stored.py`."""
 
@@ -78,7 +82,8 @@ def pack(
     plan |= needs.plan(is_same_python)
     plan |= {"metrics": metrics, "nested": nested or {}, **counting}
     identity = _identity(needs, metrics, nested, content.get("env", ()))
-    packed = Packed(*identity, listed, settings)
+    may_resume = bool(needs.names & {"resume", "Callback", "ckpt_path"})
+    packed = Packed(*identity, listed, settings, needs.unsent_inputs(), may_resume)
     arrays = needs.dump(own / _payload.PICKLE, is_local and "image" not in content)
     size = _pickling.size_of(arrays, own)
     room = _UPLOADED_BYTES_MAX - sum(p.stat().st_size for p in needs.layout.sent())

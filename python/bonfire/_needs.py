@@ -283,6 +283,7 @@ class Needs:
             )
 
         rules = Rules(self.state.imported, self.state.by_value)
+        rules.views = _pickling.views_among(self.fingerprint.arrays)
         try:
             with path.open("wb") as file:
                 return _pickling.dump(
@@ -315,16 +316,28 @@ class Needs:
                 f"the module {module} was edited after its import; "
                 "like a direct call, trials run the old code until you reload it"
             )
-        lines = (line for lines in self.sources.values() for line in lines.values())
+        yield from _differences.filled_caches({p[0][1] for p, *_ in self.state.changes})
         passed = [*content.get("env", ()), *content.get("secrets", ())]
         variables = {entry.split("=")[0] for entry in passed}
-        code = "".join([self.modules.text, *lines])
+        code = self._text_of_code()
         yield from _differences.missing_variables(code, variables)
         yield from _differences.changed_libraries(self.modules.libraries, self.names)
         yield from _differences.frozen_values(self.fingerprint.parts)
         has_gpu = bool(content.get("resources", {}).get("gpu"))
         yield from _differences.wrong_devices(self.fingerprint, has_gpu)
         yield from _differences.missing_files(self.texts, self.names, code, self.layout)
+
+    def unsent_inputs(self) -> list[str]:
+        """Files that the function may read by their absolute paths."""
+        files, code = (
+            filter(os.path.isfile, self._absolute_paths()),
+            self._text_of_code(),
+        )
+        return [file for file in files if not _differences.is_output(file, code)]
+
+    def _text_of_code(self) -> str:
+        lines = (line for lines in self.sources.values() for line in lines.values())
+        return "".join([self.modules.text, *lines])
 
     def is_generator(self) -> bool:
         return bool(self.code and self.code.co_flags & inspect.CO_GENERATOR)

@@ -62,6 +62,8 @@ class Rules:
             ) from None
         self.base = self.cloudpickle.Pickler(io.BytesIO(), protocol=5)
         self.by_value = by_value
+        self.views: dict[int, Any] = {}
+        """See `views_among`."""
         modules = sys.modules.copy()
         self._modules = {id(module): name for name, module in modules.items()}
         self._modules.pop(id(None), None)
@@ -108,7 +110,7 @@ class Rules:
             )
             return operator.methodcaller("__call__", value.__wrapped__), (cache,)
         if kind.__module__ == "numpy" and kind.__name__ in ("ndarray", "memmap"):
-            return _array(value)
+            return self.views.get(id(value)) or _array(value)
         if kind.__module__ == "torch.storage" and kind.__name__ == "TypedStorage":
             return self._storage(value)
         return self.base.reducer_override(value)
@@ -158,6 +160,26 @@ def bytes_of_storage(raw: Any) -> Any:
     content: Any = (ctypes.c_char * raw.nbytes()).from_address(raw.data_ptr())
     content.owner = raw
     return content
+
+
+def views_among(arrays: list[Any]) -> dict[int, Any]:
+    """By their ids, how to send the arrays that are views of another one of these."""
+    numeric = [array for array in arrays if array.dtype.kind in "biufc" and array.size]
+    wholes: dict[int, Any] = {}
+    for array in numeric:
+        owner = array if array.base is None else array.base
+        if array.flags.forc and array.nbytes == getattr(owner, "nbytes", None):
+            wholes.setdefault(id(owner), array)
+    found = {}
+    for view in numeric:
+        whole = wholes.get(id(view if view.base is None else view.base))
+        if whole is not None and whole is not view and whole.flags.writeable:
+            offset = view.ctypes.data - whole.ctypes.data
+            found[id(view)] = (
+                type(view),
+                (view.shape, view.dtype, whole, offset, view.strides),
+            )
+    return found
 
 
 def _array(array: Any) -> Any:

@@ -170,6 +170,8 @@ class _Request:
         # Paths are relative to the spec, so it lies among the files of the trials. They do not get it.
         (temporary / ".bonfireignore").write_text(_SPEC)
         self.options: list[str] = []
+        self.inputs: list[str] = []
+        self.may_resume = True
         self.unpacked: Spec | None = None
         """The spec before it has the function, for `_as_released`."""
 
@@ -207,6 +209,7 @@ class _Request:
         _link_local_paths(content, self.folder)
         record = Record.new(packed.parts, content, self.space.groups)
         self.spec, self.record = content, record._replace(variables=packed.variables)
+        self.inputs, self.may_resume = packed.inputs, packed.may_resume
         self.options = [f"--pool={os.path.abspath(pool)}"] if pool else []
 
     def keep_here(self, content: Spec, progress: Progress) -> None:
@@ -237,6 +240,8 @@ class _Request:
         if resume:
             earlier = Earlier(run, self.spec["name"], self.record)
             for record in earlier.records():
+                for doubt in earlier.doubts(record, self.inputs, self.may_resume):
+                    run.progress.warn(f"warning: {doubt}")
                 arguments = self._write(record.add_to(self.spec), self.folder)
                 if document := earlier.resume(arguments):
                     return document

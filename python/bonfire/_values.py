@@ -161,6 +161,7 @@ class Epochs:
     def report(self, values: Any) -> None:
         self._count_from_checkpoint()
         vars(bonfire)["_write"] = self._hold
+        saved: list[int] = []
         try:
             for value in values:
                 metrics = metrics_of(value, self.names)
@@ -171,6 +172,17 @@ class Epochs:
                 bonfire.log(**{**metrics, "epoch": self.count})
                 self.held = saves
                 self._release(self.count)
+                saved += [self.count] if saves else []
+            # It has saved between all yields and after the last one, but not before the first.
+            if (
+                saved
+                and saved == [*range(2, self.count + 1)]
+                and any("checkpoint" in one for one in self.held)
+            ):
+                warn(
+                    "save-after-yield",
+                    "the function seems to save after its yield, so each checkpoint has the value of the next epoch; save before the yield",
+                )
         except Stopped:
             values.close()
             # These weights are not those of the last yield.

@@ -151,6 +151,29 @@ def test_a_checkpoint_of_another_value_is_named(bonfire, capsys):
     assert "has the value 1, but its best checkpoint has 2;" in capsys.readouterr().err
 
 
+def test_views_stay_and_what_outdates_values_is_named(bonfire, own, tmp_path, capsys):
+    whole, scale = numpy.zeros(12).reshape(3, 4), tmp_path / "scale"
+    view = whole[::-1, 1]
+    scale.write_text("2")
+
+    def objective(x):
+        whole[0, 1] = x
+        for _ in range(bonfire.epochs()):
+            yield view[2] * int(Path(name).read_text())
+            bonfire.save(name)
+
+    name = str(scale)
+    module = own("cached", "import functools\nK = 1\n@functools.cache\ndef f(): return K\ndef g(): return f()")
+    module.K += module.g()
+    assert "trials compute cached.f again" in warnings_of(module.g, tmp_path)
+    assert values(bonfire.tune(objective, {"x": [3]}, epochs=2, **GRID)) == [6]
+    assert "seems to save after its yield" in capsys.readouterr().err
+    os.utime(scale, (0, time.time() + 60))
+    bonfire.tune(objective, {"x": [3]}, epochs=3, **GRID)
+    told = capsys.readouterr().err
+    assert f"{scale} has changed since" in told and "earlier values still count" in told
+
+
 def test_the_second_import_destroys_nothing(bonfire, own, tmp_path, monkeypatch):
     monkeypatch.setattr(importlib.import_module("bonfire._layout"), "_COPIED_BYTES_MAX", 0)
     results, runs = tmp_path / "results.csv", tmp_path / "runs"
