@@ -98,7 +98,8 @@ def _adapt_lightning(folder: str) -> None:
     if paths := sys.modules.get("bonfire_restored_paths"):
         # It knows an earlier working directory by its name.
         restored, moved = paths._restored, f"/{ROOT}{folder}/"
-        vars(paths)["_restored"] = lambda path: restored(path.replace(moved, "/work/"))
+        known = os.path.join(os.sep, "work", "")
+        vars(paths)["_restored"] = lambda path: restored(path.replace(moved, known))
 
 
 def _seed(seed: object) -> None:

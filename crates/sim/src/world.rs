@@ -121,7 +121,7 @@ pub(crate) enum Event {
     ToNode {
         worker_index: usize,
         connection: u64,
-        message: FromWorker,
+        message: Box<FromWorker>,
     },
     /// An order arrives at a worker.
     ToWorker {
@@ -387,7 +387,7 @@ impl<'a> World<'a> {
                 worker_index,
                 connection,
                 message,
-            } => self.receive_at_node(worker_index, connection, message)?,
+            } => self.receive_at_node(worker_index, connection, *message)?,
             Event::ToWorker {
                 worker_index,
                 connection,

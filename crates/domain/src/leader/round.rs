@@ -39,6 +39,9 @@ enum Turn {
     Blocked,
 }
 
+/// Each with whether the job waits for the end of a repair.
+type ShunnedSites = Vec<(Site, bool)>;
+
 pub(super) struct Round<'a> {
     pub(super) leader: &'a mut Leader,
     pub(super) time: Time,
@@ -58,7 +61,7 @@ pub(super) struct Round<'a> {
     offered: BTreeSet<SweepId>,
     blocked: BTreeSet<Arc<Queue>>,
     /// The same for the jobs of a queue that stay away from the same sites. A bad machine may leave hundreds of them.
-    blocked_jobs: BTreeSet<(Arc<Queue>, Vec<(Site, bool)>)>,
+    blocked_jobs: BTreeSet<(Arc<Queue>, ShunnedSites)>,
     /// What each user has got. It counts towards their limit.
     promised: BTreeMap<Account, u64>,
     fills: BTreeMap<Rank, Fill<'a>>,

@@ -38,7 +38,7 @@ impl World<'_> {
             Event::ToNode {
                 worker_index,
                 connection,
-                message,
+                message: Box::new(message),
             },
         );
         self.step_session(worker_index, SessionInput::Connected)

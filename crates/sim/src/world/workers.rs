@@ -70,7 +70,7 @@ impl World<'_> {
             |message| Event::ToNode {
                 worker_index,
                 connection,
-                message,
+                message: Box::new(message),
             },
             message,
         );
