@@ -8,9 +8,7 @@ from __future__ import annotations
 import hashlib
 import json
 import math
-import os
 from collections.abc import Callable, Iterator, Mapping
-from datetime import datetime
 from typing import Any, NamedTuple
 
 from ._command import NOT_FOUND, to_json
@@ -42,6 +40,8 @@ class Record(NamedTuple):
     """Those of the first call."""
     variables: str = ""
     """The folder with its large variables; see `_stored.py`."""
+    inputs: dict[str, int] | None = None
+    """The times of the files that the function may read, but that are not sent."""
 
     @staticmethod
     def of(sweep: Document) -> Record | None:
@@ -102,22 +102,19 @@ class Earlier:
                 found.append(record)
         return found
 
-    def doubts(
-        self, record: Record, inputs: list[str], may_resume: bool
-    ) -> Iterator[str]:
+    def doubts(self, record: Record, may_resume: bool) -> Iterator[str]:
         """Why the values in the sweep with this record may not be those of the present call."""
         row = next(row for row in self.rows if Record.of(row) == record)
         if row["state"] in ("failed", "cancelled"):
             return
         name, advice = row["sweep"], "resume=False starts a new sweep"
-        started = datetime.fromisoformat(row["started"].replace("Z", "+00:00"))  # noqa: FURB162, for Python 3.9
-        # The time of the start may be cut to seconds.
-        if new := [f for f in inputs if os.path.getmtime(f) > started.timestamp() + 1]:
+        now, then = self.record.inputs or {}, record.inputs or {}
+        if new := [file for file in now if now[file] != then.get(file, now[file])]:
             yield f"{', '.join(new)} has changed since {name} began; {advice}"
         if not may_resume and (self.record.epochs or 0) > (record.epochs or math.inf):
             yield (
                 f"the function does not load bonfire.resume, so with more epochs the trials of {name} begin again, "
-                f"and their earlier values still count; {advice}"
+                f"and their earlier values may still count; {advice}"
             )
 
     def has_unrecorded(self) -> bool:

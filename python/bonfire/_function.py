@@ -43,8 +43,8 @@ class Packed:
     """For the spec."""
     settings: dict[str, Any]
     """Further ones for the spec, by their paths."""
-    inputs: list[str]
-    """Files that it may read, but that are not sent."""
+    inputs: dict[str, int]
+    """See `Record.inputs`."""
     may_resume: bool
     """Whether it may load a checkpoint."""
     variables: str = ""

@@ -327,13 +327,14 @@ class Needs:
         yield from _differences.wrong_devices(self.fingerprint, has_gpu)
         yield from _differences.missing_files(self.texts, self.names, code, self.layout)
 
-    def unsent_inputs(self) -> list[str]:
-        """Files that the function may read by their absolute paths."""
+    def unsent_inputs(self) -> dict[str, int]:
+        """Files that the function may read by their absolute paths, with the times of their last change."""
         files, code = (
             filter(os.path.isfile, self._absolute_paths()),
             self._text_of_code(),
         )
-        return [file for file in files if not _differences.is_output(file, code)]
+        read = (file for file in files if not _differences.is_output(file, code))
+        return {file: os.stat(file).st_mtime_ns for file in read}
 
     def _text_of_code(self) -> str:
         lines = (line for lines in self.sources.values() for line in lines.values())

@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Literal
 
-from . import _frames, _function, _stored
+from . import _differences, _frames, _function, _stored
 from ._command import plain, to_json
 from ._connection import AnyPath, Connection
 from ._earlier import Earlier, Record, Spec, digest
@@ -170,7 +170,6 @@ class _Request:
         # Paths are relative to the spec, so it lies among the files of the trials. They do not get it.
         (temporary / ".bonfireignore").write_text(_SPEC)
         self.options: list[str] = []
-        self.inputs: list[str] = []
         self.may_resume = True
         self.unpacked: Spec | None = None
         """The spec before it has the function, for `_as_released`."""
@@ -208,8 +207,11 @@ class _Request:
         content["files"] = packed.files
         _link_local_paths(content, self.folder)
         record = Record.new(packed.parts, content, self.space.groups)
-        self.spec, self.record = content, record._replace(variables=packed.variables)
-        self.inputs, self.may_resume = packed.inputs, packed.may_resume
+        self.spec, self.record = (
+            content,
+            record._replace(variables=packed.variables, inputs=packed.inputs),
+        )
+        self.may_resume = packed.may_resume
         self.options = [f"--pool={os.path.abspath(pool)}"] if pool else []
 
     def keep_here(self, content: Spec, progress: Progress) -> None:
@@ -219,6 +221,8 @@ class _Request:
         train, now = content.get("train", {}), self._identify()
         self.identity = _before_trials.get(now[0], now)
         whole, parts = self.identity[0], dict(self.identity[1])
+        for problem in _differences.frozen_values(parts):
+            progress.warn(f"warning: {problem}")
         # The spec has no place for these.
         parts.update((f"the setting train.{key}", digest(train[key])) for key in train)
         both = digest([whole, self.space.parameters, train])
@@ -240,7 +244,7 @@ class _Request:
         if resume:
             earlier = Earlier(run, self.spec["name"], self.record)
             for record in earlier.records():
-                for doubt in earlier.doubts(record, self.inputs, self.may_resume):
+                for doubt in earlier.doubts(record, self.may_resume):
                     run.progress.warn(f"warning: {doubt}")
                 arguments = self._write(record.add_to(self.spec), self.folder)
                 if document := earlier.resume(arguments):

@@ -168,10 +168,10 @@ def test_views_stay_and_what_outdates_values_is_named(bonfire, own, tmp_path, ca
     assert "trials compute cached.f again" in warnings_of(module.g, tmp_path)
     assert values(bonfire.tune(objective, {"x": [3]}, epochs=2, **GRID)) == [6]
     assert "seems to save after its yield" in capsys.readouterr().err
-    os.utime(scale, (0, time.time() + 60))
+    scale.write_text("1")
     bonfire.tune(objective, {"x": [3]}, epochs=3, **GRID)
     told = capsys.readouterr().err
-    assert f"{scale} has changed since" in told and "earlier values still count" in told
+    assert f"{scale} has changed since" in told and "earlier values may still count" in told
 
 
 def test_the_second_import_destroys_nothing(bonfire, own, tmp_path, monkeypatch):
