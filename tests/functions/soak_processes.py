@@ -1,14 +1,18 @@
 """Cases of `bonfire.tune` that start many processes, and so take too long for each run of the tests."""
 
 import contextlib
+import importlib
 import json
 import os
 import subprocess
+import time
 from pathlib import Path
 
+import numpy
 import test_tune
 from fleet import BONFIRE, fleet
 from lab import open_lab
+from test_notebook import command
 from test_tune import GRID, script, values
 
 bonfire = test_tune.bonfire
@@ -126,3 +130,78 @@ def test_load_prefers_the_sweeps_of_its_caller(bonfire, tmp_path, capsys):
         assert f"{older.name} is a sweep of bob" in capsys.readouterr().err
         assert bonfire.load("objective", **carl).name == newer.name
         assert f"{newer.name} is a sweep of ann" in capsys.readouterr().err
+
+
+def test_variables_stay_only_for_sweeps_that_may_continue(bonfire, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(importlib.import_module("bonfire._function"), "_LOCAL_BYTES_MIN", 0)
+    gate, folder = tmp_path / "gate", Path("bonfire-data/variables")
+
+    def start(scale):
+        def objective(x):
+            while not gate.exists():
+                time.sleep(0.02)
+            return scale * x
+
+        return bonfire.tune(objective, {"x": [1]}, wait=False, **GRID)
+
+    first = start(1)
+    first.pause()
+    [kept] = folder.iterdir()
+    second = start(2)
+    second.pause()
+    assert len(os.listdir(folder)) == 1 and not kept.exists()
+    assert f"variables of {first.name} are deleted" in capsys.readouterr().err
+    command("sweep", "cancel", second.name)
+    gate.touch()
+    again = start(1).wait()
+    assert (again.name, values(again)) == (first.name, [1]) and not folder.exists()
+
+
+def test_logged_values_of_stopped_and_continued_trials(bonfire, capsys):
+    def objective(x):
+        done = int(bonfire.resume.read_text()) if bonfire.resume else 0
+        for epoch in range(done + 1, 5):
+            Path("epoch").write_text(str(epoch))
+            bonfire.log(epoch=epoch, value=x * epoch)
+            bonfire.save("epoch")
+            time.sleep(0.2)
+        return x + extra
+
+    options = {"epochs": 4, "scheduler": {"kind": "asha", "eta": 2, "pause": True}, **GRID}
+    extra = 0
+    sweep = bonfire.tune(objective, {"x": [1, 2, 3, 4]}, **options)
+    assert max(trial["attempts"] for trial in sweep.trials) > 1
+    assert (sweep.best["value"], sweep.checkpoint().read_text()) == (1, "1")
+    assert "was stopped before" not in capsys.readouterr().err
+    extra = 100
+    bonfire.tune(objective, {"x": [1, 2, 3, 4]}, **options)
+    assert "the best returned value is 101" in capsys.readouterr().err
+
+
+def test_a_new_sweep_says_what_has_changed(bonfire, capsys):
+    def reason(scale=1, trials=2, **options):
+        bonfire.tune(lambda x: x * scale, {"x": bonfire.Range(0.0, 1.0)}, goal="minimize", trials=trials, **options)
+        return capsys.readouterr().err.partition("is a new sweep, because ")[2].partition("\n")[0]
+
+    assert reason() == ""
+    assert reason(scale=2).endswith(": the variable scale")
+    assert reason(spec={"train.seed": 1}).endswith(": the setting train.seed")
+    assert "search.limit.trials is 2 and not 1" in reason(trials=1)
+
+
+def test_trials_in_this_process_equal_those_on_workers(bonfire):
+    def objective(x):
+        for epoch in range(bonfire.epochs()):
+            loss = x + abs(epoch - 1) + numpy.random.rand() / 10
+            Path("model/inner").mkdir(parents=True, exist_ok=True)
+            Path("model/inner/loss").write_text(repr(loss))
+            bonfire.save("model", epoch=epoch)
+            bonfire.log(size=-x)
+            yield loss
+
+    options = {"epochs": 3, "require": "metrics.size < -1", **GRID}
+    there, here = (bonfire.tune(objective, {"x": [1, 2]}, in_process=way, **options) for way in (False, True))
+    assert values(here) == values(there) and here.best["parameters"] == there.best["parameters"] == {"x": 2}
+    for sweep in (here, there):
+        assert float((sweep.checkpoint() / "inner/loss").read_text()) == sweep.best["value"]
+    assert bonfire.params == {} and bonfire.epochs(default=7) == 7

@@ -15,7 +15,6 @@ import numpy
 import pytest
 
 import test_tune
-from test_notebook import command
 from test_tune import GRID, values
 
 bonfire = test_tune.bonfire
@@ -208,52 +207,6 @@ def test_the_second_import_does_not_hang(bonfire, own, tmp_path, monkeypatch, ca
     after = identify(module.f, {}, [], [])[1]
     assert [part for part in after if after[part] != before[part]] == ["the variable waits.K"]
     assert capsys.readouterr().err == ""
-
-
-def test_variables_stay_only_for_sweeps_that_may_continue(bonfire, tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(importlib.import_module("bonfire._function"), "_LOCAL_BYTES_MIN", 0)
-    gate, folder = tmp_path / "gate", Path("bonfire-data/variables")
-
-    def start(scale):
-        def objective(x):
-            while not gate.exists():
-                time.sleep(0.02)
-            return scale * x
-
-        return bonfire.tune(objective, {"x": [1]}, wait=False, **GRID)
-
-    first = start(1)
-    first.pause()
-    [kept] = folder.iterdir()
-    second = start(2)
-    second.pause()
-    assert len(os.listdir(folder)) == 1 and not kept.exists()
-    assert f"variables of {first.name} are deleted" in capsys.readouterr().err
-    command("sweep", "cancel", second.name)
-    gate.touch()
-    again = start(1).wait()
-    assert (again.name, values(again)) == (first.name, [1]) and not folder.exists()
-
-
-def test_logged_values_of_stopped_and_continued_trials(bonfire, capsys):
-    def objective(x):
-        done = int(bonfire.resume.read_text()) if bonfire.resume else 0
-        for epoch in range(done + 1, 5):
-            Path("epoch").write_text(str(epoch))
-            bonfire.log(epoch=epoch, value=x * epoch)
-            bonfire.save("epoch")
-            time.sleep(0.2)
-        return x + extra
-
-    options = {"epochs": 4, "scheduler": {"kind": "asha", "eta": 2, "pause": True}, **GRID}
-    extra = 0
-    sweep = bonfire.tune(objective, {"x": [1, 2, 3, 4]}, **options)
-    assert max(trial["attempts"] for trial in sweep.trials) > 1
-    assert (sweep.best["value"], sweep.checkpoint().read_text()) == (1, "1")
-    assert "was stopped before" not in capsys.readouterr().err
-    extra = 100
-    bonfire.tune(objective, {"x": [1, 2, 3, 4]}, **options)
-    assert "the best returned value is 101" in capsys.readouterr().err
 
 
 def test_a_large_array_is_stored_once_and_mapped(bonfire, tmp_path):

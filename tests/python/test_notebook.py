@@ -114,17 +114,6 @@ def test_a_sweep_runs_in_the_background_and_continues_with_other_steering(bonfir
     assert values(bonfire.load(sweep.name).wait()) == values(again.wait()) == values(sweep.wait()) == [0, 1, 2]
 
 
-def test_a_new_sweep_says_what_has_changed(bonfire, capsys):
-    def reason(scale=1, trials=2, **options):
-        bonfire.tune(lambda x: x * scale, {"x": bonfire.Range(0.0, 1.0)}, goal="minimize", trials=trials, **options)
-        return capsys.readouterr().err.partition("is a new sweep, because ")[2].partition("\n")[0]
-
-    assert reason() == ""
-    assert reason(scale=2).endswith(": the variable scale")
-    assert reason(spec={"train.seed": 1}).endswith(": the setting train.seed")
-    assert "search.limit.trials is 2 and not 1" in reason(trials=1)
-
-
 def test_a_sweep_of_the_released_module_continues(bonfire, tmp_path):
     with zipfile.ZipFile(MODULE.parent / "tests/released/module.zip") as archive:
         archive.extractall(tmp_path / "old")
@@ -191,24 +180,6 @@ def test_charts_show_the_results(bonfire):
         assert ticks[0] <= min(numbers) <= max(numbers) <= ticks[-1] * (1 + 1e-9) and ticks[0] < ticks[-1]
     with pytest.raises(TypeError, match="built-in model"):
         sweep.predict(pandas.DataFrame())
-
-
-def test_trials_in_this_process_equal_those_on_workers(bonfire):
-    def objective(x):
-        for epoch in range(bonfire.epochs()):
-            loss = x + abs(epoch - 1) + numpy.random.rand() / 10
-            Path("model/inner").mkdir(parents=True, exist_ok=True)
-            Path("model/inner/loss").write_text(repr(loss))
-            bonfire.save("model", epoch=epoch)
-            bonfire.log(size=-x)
-            yield loss
-
-    options = {"epochs": 3, "require": "metrics.size < -1", **GRID}
-    there, here = (bonfire.tune(objective, {"x": [1, 2]}, in_process=way, **options) for way in (False, True))
-    assert values(here) == values(there) and here.best["parameters"] == there.best["parameters"] == {"x": 2}
-    for sweep in (here, there):
-        assert float((sweep.checkpoint() / "inner/loss").read_text()) == sweep.best["value"]
-    assert bonfire.params == {} and bonfire.epochs(default=7) == 7
 
 
 @pytest.mark.parametrize("in_process", [False, True])
