@@ -8,7 +8,7 @@ import os
 import re
 import sys
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from types import CodeType, FunctionType
 
@@ -20,6 +20,7 @@ _NAMED_MAX = 10
 _WRITES = re.compile(r"""["'][wax][bt]?["']|\.write|save|dump\(|\.to_\w+\(""")
 # With these, code would not fail if a folder is missing.
 _LISTS_FOLDERS = {"glob", "iglob", "rglob", "listdir", "scandir", "iterdir", "walk"}
+_ADDS = ("append", "extend", "add")
 _PROBES = {"exists", "isfile", "is_file"}
 
 
@@ -76,6 +77,28 @@ def frozen_values(parts: Iterable[str]) -> Iterator[str]:
         for copy in sorted(set(copies)):
             if f"the variable {copy}" in parts:
                 yield f"{copy} has the same value in all trials; write bonfire.{name} inside the function"
+
+
+def lost_changes(
+    code: CodeType | None, variables: Mapping[str, object]
+) -> Iterator[str]:
+    """Global variables in which the function collects results, as with `results.append(x)` or `global best`."""
+    steps = list(dis.get_instructions(code)) if code else []
+    names = {step.argval for step in steps if step.opname == "STORE_GLOBAL"}
+    for index, call in enumerate(steps[1:]):
+        load = steps[index]
+        is_adding = call.opname in ("LOAD_METHOD", "LOAD_ATTR") and call.argval in _ADDS
+        if load.opname == "LOAD_GLOBAL" and is_adding:
+            names |= (
+                {load.argval}
+                if isinstance(variables.get(load.argval), (list, set))
+                else set()
+            )
+    for name in sorted(names):
+        yield (
+            f"each trial changes its own copy of {name}, which neither this process nor other trials see; "
+            "return, log or save what you need, or pass in_process=True"
+        )
 
 
 def changed_libraries(libraries: set[str], names: set[str]) -> Iterator[str]:

@@ -323,6 +323,9 @@ class Needs:
         yield from _differences.missing_variables(code, variables)
         yield from _differences.changed_libraries(self.modules.libraries, self.names)
         yield from _differences.frozen_values(self.fingerprint.parts)
+        yield from _differences.lost_changes(
+            self.code, getattr(self._inner, "__globals__", {})
+        )
         has_gpu = bool(content.get("resources", {}).get("gpu"))
         yield from _differences.wrong_devices(self.fingerprint, has_gpu)
         yield from _differences.missing_files(self.texts, self.names, code, self.layout)

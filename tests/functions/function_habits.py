@@ -165,9 +165,9 @@ HABITS = {
     ),
     "output above": Habit("", "", "Path(f'../{x}.out').write_text(str(x))\nterm = 0"),
     "file that stays open": Habit(
-        "import gzip\nOPEN = []",
+        "import gzip\nOPEN = {}",
         "",
-        "$OPEN.append($gzip.open('history.gz', 'wt')); $OPEN[-1].write(str(x))\nterm = 0",
+        "$OPEN[x] = $gzip.open('history.gz', 'wt'); $OPEN[x].write(str(x))\nterm = 0",
     ),
 }
 

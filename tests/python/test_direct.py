@@ -124,6 +124,17 @@ def test_frozen_seeds_probed_files_and_options_are_named(bonfire, tmp_path, monk
     assert [part for part in seen[0] if seen[0][part] != seen[1][part]] == ["the environment variable DATASET"]
 
 
+def test_results_that_stay_in_the_trial_are_named(bonfire, tmp_path):
+    script = {"__name__": "__main__", "results": [], "table": numpy.ones(2)}
+    exec(
+        "def collects(x):\n global best\n best = x\n results.append(x)\ndef reads(x):\n return results, table.sum()",
+        script,
+    )
+    told = warnings_of(script["collects"], tmp_path)
+    assert "own copy of best" in told and "own copy of results" in told
+    assert warnings_of(script["reads"], tmp_path) == ""
+
+
 def test_changes_of_libraries_are_named(bonfire, tmp_path, monkeypatch):
     def objective():
         try:
