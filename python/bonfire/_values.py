@@ -92,6 +92,9 @@ class Returned:
         # The last checkpoint counts with the last value, but this value is that of an earlier one.
         if needs_copy:
             self.write({"checkpoint": str(self.best_copy)})
+        # It has only saved and returned, so its checkpoint came before any value.
+        elif self.early_copy and not self.last and not last:
+            self.write({"checkpoint": str(self.early_copy)})
 
     def _watch(self, line: Line) -> None:
         if "checkpoint" in line:
@@ -117,9 +120,10 @@ class Returned:
     def _note_checkpoint(self, line: Line) -> None:
         _remove(self.early_copy)
         self.early, self.early_copy, self.is_best_newest = None, None, False
-        if "shard" in line or not self.is_decisive:
-            return
         has_place = bool(line.keys() & {"epoch", "step"})
+        may_be_result = self.last is None and not has_place
+        if "shard" in line or not (self.is_decisive or may_be_result):
+            return
         if self.last is None or (has_place and not _is_same_place(line, self.last)):
             self.early, self.early_copy = line, _second_name(Path(line["checkpoint"]))
         elif self.last is self.best and self.best_copy is None:

@@ -161,6 +161,17 @@ def test_a_checkpoint_of_another_value_is_named(bonfire, capsys):
     assert "has the value 1, but its best checkpoint has 2;" in capsys.readouterr().err
 
 
+def test_what_a_function_saves_before_it_returns_has_its_value(bonfire):
+    def objective(x):
+        for text in ("draft", "model"):
+            Path("model.txt").write_text(text)
+            bonfire.save("model.txt")
+        return x
+
+    sweep = bonfire.tune(objective, {"x": [1]}, **GRID)
+    assert "no_weights" not in sweep.best and sweep.checkpoint().read_text() == "model"
+
+
 def test_views_stay_and_what_outdates_values_is_named(bonfire, own, tmp_path, capsys):
     whole, scale = numpy.zeros(12).reshape(3, 4), tmp_path / "scale"
     view = whole[::-1, 1]
