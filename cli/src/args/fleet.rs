@@ -40,7 +40,7 @@ pub enum FleetCommand {
     Resume {
         /// Worker: its name, a unique prefix, or its id. Or the name of a pool
         worker: String,
-        /// Only this GPU. One that was closed by itself is only resumed in this way
+        /// Only this GPU. A GPU that was closed with --gpu stays closed when its worker is resumed
         #[arg(long, value_name = "NUMBER")]
         gpu: Option<String>,
     },
@@ -53,7 +53,7 @@ pub struct SetAside {
     /// Only this GPU, such as 1 or cuda:1
     #[arg(long, value_name = "NUMBER")]
     pub gpu: Option<String>,
-    /// Why; everybody sees it in fleet list
+    /// The reason, which everybody sees in fleet list
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
     /// Return only when no trial runs there any more
