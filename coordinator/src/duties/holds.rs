@@ -83,6 +83,7 @@ fn changes(before: &Holds, now: &Holds, present: &BTreeSet<String>) -> Vec<Value
             let what = device.as_ref().map(|device| format!("{device} of "));
             let text = match state.as_str() {
                 "no-driver" => format!("the GPU driver of {name} works again"),
+                "no-engine" => format!("{name} can run containers again"),
                 _ => format!("{}{name} is no longer {state}", what.unwrap_or_default()),
             };
             bodies.push(body("back", name, hold, text));

@@ -115,7 +115,7 @@ impl Target<'_> {
     pub fn holds(self, worker: &WorkerDocument) -> Vec<(String, bool)> {
         let mut holds = Vec::new();
         for hold in &worker.set_aside {
-            let bars = !matches!(hold.state.as_str(), "checking" | "no-driver");
+            let bars = !matches!(hold.state.as_str(), "checking" | "no-driver" | "no-engine");
             if bars && (hold.device.is_none() || self.is_part(hold)) {
                 let is_whole = hold.device.is_none() || self.gpu.is_some();
                 holds.push((hold.line(&worker.worker), is_whole));

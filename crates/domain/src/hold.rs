@@ -22,6 +22,8 @@ pub enum HoldKind {
     Avoided,
     /// The GPUs have no slots, so this bars none.
     NoDriver,
+    /// It only bars trials with an image.
+    NoEngine,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +71,7 @@ impl HoldKind {
             HoldKind::Checking => "checking",
             HoldKind::Avoided => "avoided",
             HoldKind::NoDriver => "no-driver",
+            HoldKind::NoEngine => "no-engine",
         }
     }
 }
@@ -89,9 +92,10 @@ impl<'a> Hold<'a> {
         }
     }
 
-    /// Whether it bars one of these devices of its worker.
+    /// Whether it bars one of these devices of its worker, whatever the trial.
     pub fn covers(&self, devices: &[&str]) -> bool {
-        self.kind != HoldKind::NoDriver && self.device.is_none_or(|own| devices.contains(&own))
+        !matches!(self.kind, HoldKind::NoDriver | HoldKind::NoEngine)
+            && self.device.is_none_or(|own| devices.contains(&own))
     }
 }
 

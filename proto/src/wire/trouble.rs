@@ -13,6 +13,7 @@ impl From<Trouble> for pb::Trouble {
             TroubleKind::Occupied => Kind::Occupied,
             TroubleKind::Checking => Kind::Checking,
             TroubleKind::NoDriver => Kind::NoDriver,
+            TroubleKind::NoEngine => Kind::NoEngine,
         };
         pb::Trouble {
             device: trouble.device,
@@ -33,6 +34,7 @@ fn trouble(m: pb::Trouble) -> Result<Trouble, WireError> {
         Kind::Occupied => TroubleKind::Occupied,
         Kind::Checking => TroubleKind::Checking,
         Kind::NoDriver => TroubleKind::NoDriver,
+        Kind::NoEngine => TroubleKind::NoEngine,
     };
     let device = |device| text("trouble.device", device, NAME_BYTES_MAX);
     Ok(Trouble {

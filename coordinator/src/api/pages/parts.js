@@ -44,7 +44,7 @@ const TONES = {
   busy: ["running"],
   good: ["completed", "finished", "ready", "stable", "promoted", "serving"],
   warn: ["paused", "draining", "closed", "checking", "occupied", "avoided", "away", "waiting", "shifting", "full", "busy"],
-  bad: ["failed", "lost", "unreachable", "quarantined", "unhealthy", "no-driver", "disk-full", "diverged", "changed", "rolled back"],
+  bad: ["failed", "lost", "unreachable", "quarantined", "unhealthy", "no-driver", "no-engine", "disk-full", "diverged", "changed", "rolled back"],
 };
 
 /** A state, as a word in a colour. */

@@ -59,6 +59,7 @@ impl Leader {
                     TroubleKind::Occupied => HoldKind::Occupied,
                     TroubleKind::Checking => HoldKind::Checking,
                     TroubleKind::NoDriver => HoldKind::NoDriver,
+                    TroubleKind::NoEngine => HoldKind::NoEngine,
                 };
                 holds.push(Hold {
                     device: trouble.device.as_deref(),
@@ -117,9 +118,15 @@ impl Leader {
         slots
     }
 
-    /// The unusable slots, and those in quarantine as far as the sweep can do without them.
+    /// The slots that the sweep cannot use, and those in quarantine as far as it can do without them.
     fn slots_out(&self, cluster: &Cluster, sweep: &Sweep) -> Vec<SlotId> {
         let mut slots = self.unusable_slots(cluster);
+        if sweep.spec.has_image() {
+            let troubles = self.troubles(cluster).into_iter();
+            let troubles = troubles.filter(|hold| hold.kind == HoldKind::NoEngine);
+            let workers = troubles.filter_map(|hold| cluster.worker(hold.worker));
+            slots.extend(workers.flat_map(|worker| slots_of(worker, |_| true)));
+        }
         for one in self.health.ledger.quarantines() {
             if one.charge.sweep.is_none_or(|id| id == sweep.id) {
                 let count = slots.len();
@@ -252,6 +259,7 @@ impl Leader {
         holds.retain(|hold| {
             let worker = cluster.worker(hold.worker);
             hold.kind != HoldKind::NoDriver
+                && (hold.kind != HoldKind::NoEngine || sweep.spec.has_image())
                 && hold.sweep.is_none_or(|id| id == sweep.id)
                 && (hold.device.is_none() || sweep.spec.resources.gpu > 0.0)
                 && worker.is_some_and(|worker| self.check_fit(sweep, worker).is_ok())

@@ -166,12 +166,18 @@ impl Leader {
     /// What a worker reports about the machines and GPUs of an attempt.
     fn trouble_of(&self, cluster: &Cluster, id: AttemptId) -> Option<String> {
         let mut holds = self.troubles(cluster);
-        holds.retain(|hold| matches!(hold.kind, HoldKind::Unhealthy | HoldKind::Occupied));
+        let has_image = cluster.sweep(id.trial.sweep)?.spec.has_image();
+        holds.retain(|hold| match hold.kind {
+            HoldKind::NoEngine => has_image,
+            kind => matches!(kind, HoldKind::Unhealthy | HoldKind::Occupied),
+        });
         let hold = holds.iter().find(|hold| {
             let places = cluster.places_of(id);
             let mut here = places.iter().filter(|place| place.worker == hold.worker);
             let worker = cluster.worker(hold.worker);
-            worker.is_some_and(|worker| here.any(|on| hold.covers(&on.devices(&worker.info))))
+            worker.is_some_and(|worker| {
+                here.any(|on| hold.device.is_none() || hold.covers(&on.devices(&worker.info)))
+            })
         })?;
         Some(HoldDocument::of(cluster, hold).line(hold.name))
     }

@@ -22,4 +22,6 @@ pub enum TroubleKind {
     Checking,
     /// A GPU driver does not start, so its GPUs have no slots. The other slots get trials.
     NoDriver,
+    /// Its container engine does not answer. It only gets trials without an image.
+    NoEngine,
 }

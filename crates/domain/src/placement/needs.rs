@@ -24,6 +24,7 @@ pub struct Needs {
     labels: BTreeMap<String, String>,
     abilities: Abilities,
     is_program: bool,
+    has_image: bool,
     custom_model: Option<String>,
     uses_torch: bool,
     trains_on_gpu: bool,
@@ -53,6 +54,7 @@ impl Needs {
             labels: resources.labels.clone(),
             abilities: Abilities::needed_by(spec),
             is_program: spec.program.is_some(),
+            has_image: spec.has_image(),
             custom_model: match &spec.model {
                 ModelSpec::Custom { name, .. } => Some(name.clone()),
                 _ => None,

@@ -86,7 +86,7 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
         let status = contact.filter(|c| c.connected).map(|c| &c.status);
         let disk_full = leader.and_then(|leader| leader.why_disk_full(cluster, w.id()));
         let whole = holds.iter().filter(|hold| match hold.kind {
-            HoldKind::Avoided | HoldKind::NoDriver => false,
+            HoldKind::Avoided | HoldKind::NoDriver | HoldKind::NoEngine => false,
             // What it has reported may be outdated.
             HoldKind::Unhealthy | HoldKind::Checking if status.is_none() => false,
             _ => hold.device.is_none(),

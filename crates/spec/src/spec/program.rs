@@ -93,8 +93,15 @@ impl Program {
     /// The path of the image, if it is a file.
     pub fn local_image(&self) -> Option<&str> {
         self.image.as_deref().filter(|image| {
-            image.starts_with(['/', '.']) || image.ends_with(".sif") || image.ends_with(".tar")
+            image.starts_with(['/', '.']) || image.ends_with(".sif") || self.has_image_archive()
         })
+    }
+
+    /// Whether the image is a file from `docker save`, compressed or not.
+    pub fn has_image_archive(&self) -> bool {
+        let image = self.image.as_deref().unwrap_or_default();
+        let endings = [".tar", ".tar.gz", ".tgz", ".tar.zst"];
+        endings.iter().any(|ending| image.ends_with(ending))
     }
 
     /// Takes what was added to the program of a sweep when it was submitted, or later.
@@ -245,6 +252,13 @@ fn is_outside(pattern: &str) -> bool {
     pattern.starts_with(['/', '~']) || pattern.split('/').any(|part| part == "..")
 }
 
+impl Spec {
+    /// Whether its trials run in containers.
+    pub fn has_image(&self) -> bool {
+        self.program.as_ref().is_some_and(|one| one.image.is_some())
+    }
+}
+
 /// Reports an image that cannot be used.
 fn check_image(root: &Node, program: &Program, sink: &mut Sink) {
     let Some(image) = &program.image else {
@@ -253,7 +267,7 @@ fn check_image(root: &Node, program: &Program, sink: &mut Sink) {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
     let is_name = !image.starts_with('-') && image.chars().all(is_allowed);
     if image.contains("://") || !(is_name || program.local_image().is_some()) {
-        let message = "must be a name such as ghcr.io/owner/train:1, without docker:// or the like, or a file that ends in .sif or .tar";
+        let message = "must be a name such as ghcr.io/owner/train:1, without docker:// or the like, or a file that ends in .sif, .tar or .tar.gz";
         sink.push(root.position_of("image"), "image", message);
     }
     if program.setup.is_some() {

@@ -95,7 +95,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "image",
         FieldType::Text,
-        "container image in which the program runs: a name such as ghcr.io/owner/train:1, or a file that ends in .sif or .tar",
+        "container image in which the program runs: a name such as ghcr.io/owner/train:1, or a file that ends in .sif, .tar or .tar.gz",
         accessors!(program?.image),
     ),
     Field::custom(
