@@ -283,6 +283,12 @@ pub enum Command {
         members: Vec<(AttemptId, Place)>,
         at: WallMs,
     },
+    /// Says afterwards why an attempt has ended with its job: the cluster has ended that for what it used. A trial fails if this repeats.
+    Evict {
+        id: AttemptId,
+        reason: String,
+        at: WallMs,
+    },
 }
 
 /// A trial that has the parameters of another one, and a new seed.

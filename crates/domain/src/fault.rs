@@ -80,6 +80,9 @@ pub enum Failure {
     /// The user's program ended without an error, but never reported the objective.
     #[error("it ended without a value of the objective")]
     NoObjective,
+    /// Workers do not know this. See [`Command::Evict`](crate::command::Command::Evict).
+    #[error("the cluster ended its job")]
+    Evicted,
 }
 
 impl Failure {
@@ -108,7 +111,7 @@ impl Failure {
                 blame: Blame::Infra,
                 retry: Retry::Never,
             },
-            Failure::DamagedCheckpoint { .. } | Failure::Io => Fault {
+            Failure::DamagedCheckpoint { .. } | Failure::Io | Failure::Evicted => Fault {
                 blame: Blame::Infra,
                 retry: Retry::Backoff,
             },

@@ -8,6 +8,11 @@ use crate::id::Now;
 pub const JOB_LABEL: &str = "cluster-job";
 /// The label with the name of the pool that has asked for a worker.
 pub const POOL_LABEL: &str = "pool";
+/// Variables with the cores, and the memory in bytes, that the pod of a worker has asked for; 0 if it has asked for none.
+pub const POD_CPUS: &str = "BONFIRE_POD_CPUS";
+pub const POD_MEMORY: &str = "BONFIRE_POD_MEMORY";
+/// The variable with a folder of shared memory that only the trials of this worker use.
+pub const POD_SHM: &str = "BONFIRE_POD_SHM";
 
 /// A worker with less time than this takes no trial, unless its whole job is short.
 const START_MS: u64 = 30_000;

@@ -130,6 +130,14 @@ pub enum JobState {
     /// It has ended by itself, or was cancelled or preempted.
     Ended,
     Failed(String),
+    /// The cluster has ended it for the disk, the memory or the time that it used. Its trials are told this reason.
+    Evicted(String),
+}
+
+impl JobState {
+    pub fn is_over(&self) -> bool {
+        !matches!(self, JobState::Queued(_) | JobState::Running)
+    }
 }
 
 /// The result of [`Pools::decide`].

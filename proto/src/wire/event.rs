@@ -278,7 +278,8 @@ impl From<Failure> for failed::Failure {
             Failure::NoProgress => failed::Failure::NoProgress(Plain {}),
             Failure::TimeLimit => failed::Failure::TimeLimit(Plain {}),
             Failure::DamagedCheckpoint { step } => failed::Failure::DamagedCheckpointStep(step),
-            Failure::Io => failed::Failure::Io(Plain {}),
+            // No worker reports an eviction.
+            Failure::Io | Failure::Evicted => failed::Failure::Io(Plain {}),
             Failure::ReportedByClient => failed::Failure::Told(Plain {}),
             Failure::DamagedData => failed::Failure::DamagedData(Plain {}),
             Failure::Command => failed::Failure::Command(Plain {}),

@@ -16,6 +16,7 @@ mod control;
 mod dataset_use;
 mod early;
 mod edit;
+mod eviction;
 mod extend;
 mod external;
 mod findings;
@@ -139,6 +140,9 @@ impl Cluster {
             Command::Excuse { id, reason } => {
                 self.excuse(id, reason);
                 Ok(vec![])
+            }
+            Command::Evict { id, reason, at } => {
+                Ok(self.record_eviction(id, reason, at).unwrap_or_default())
             }
             Command::ResumeAttempt { members, at } => self.resume_attempt(&members, at),
             Command::CreateSweep {

@@ -27,7 +27,7 @@ use TrialState::{Cancelled, Completed, Failed, Paused, Pending, Pruned, Running}
 
 /// All allowed transitions. Those out of a final state happen when a user resumes the trial or an ended sweep.
 const EDGES: &[(TrialState, &[TrialState])] = &[
-    (Pending, &[Running, Paused, Pruned, Cancelled]),
+    (Pending, &[Running, Paused, Pruned, Failed, Cancelled]),
     (
         Running,
         &[Pending, Paused, Completed, Pruned, Failed, Cancelled],

@@ -70,6 +70,8 @@ pub enum Input {
     BlobsDeleted { chunks: Vec<Digest> },
     /// How many GPUs the trials of each user may have at a time. Users without an entry have no limit.
     GpuLimits(BTreeMap<String, u32>),
+    /// See [`JobState::Evicted`](crate::pool::JobState::Evicted). May be repeated.
+    JobEvicted { job: String, reason: String },
 }
 
 /// What the leader wants to be done.

@@ -282,6 +282,10 @@ impl Leader {
             true => (LostCause::JobEnded, Command::EndJob { worker, at }),
             false => (LostCause::WorkerGone, Command::Lose { worker, at }),
         };
+        let state = cluster.worker(worker).into_iter();
+        for (_, id) in state.flat_map(WorkerState::attempts) {
+            self.record_cut_short(time, cluster, worker, id);
+        }
         let mut commands = judge_loss(cluster, worker, cause, at);
         commands.push(command);
         self.change_worker(worker, commands)
@@ -344,13 +348,13 @@ impl Leader {
             let has_yielded =
                 matches!(&event, WorkerEvent::Ended { end, .. } if *end == AttemptEnd::Yielded);
             self.check_progress(time, cluster, worker, &mut event);
-            if let WorkerEvent::Ended {
-                end: AttemptEnd::Lost(cause),
-                ..
-            } = &mut event
+            if let WorkerEvent::Ended { id, end } = &mut event
                 && self.contacts.get(&worker).is_some_and(is_ending_job)
             {
-                *cause = LostCause::JobEnded;
+                if let AttemptEnd::Lost(cause) = end {
+                    *cause = LostCause::JobEnded;
+                }
+                self.record_cut_short(time, cluster, worker, *id);
             }
             let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
             // Servers are left out, because they may restart on the same slot.

@@ -10,6 +10,7 @@ mod demand;
 mod deployments;
 mod disks;
 mod early;
+mod evictions;
 mod files;
 mod fill;
 mod finish;
@@ -169,6 +170,7 @@ pub struct Leader {
     /// When a trial that failed or was lost may start again, or a running one may get a new member.
     not_before: BTreeMap<TrialId, Now>,
     stalls: BTreeMap<TrialId, stalls::Stall>,
+    cut_short: Vec<evictions::CutShort>,
     /// Whether blobs are being deleted.
     deleting: bool,
     /// Deleted blobs whose report the log did not accept. Until it does, nobody can upload them again.
@@ -210,6 +212,7 @@ impl Leader {
             not_before: BTreeMap::new(),
             finishing: BTreeSet::new(),
             stalls: BTreeMap::new(),
+            cut_short: Vec::new(),
             deleting: false,
             unreported: Vec::new(),
             asks: Vec::new(),
@@ -240,6 +243,7 @@ impl Leader {
             Input::Tick => {
                 let mut actions = self.remove_silent_workers(time, cluster);
                 self.forget_old_losses(time);
+                actions.extend(self.report_evictions(time, cluster));
                 actions.extend(self.review_health(time, cluster));
                 actions.extend(self.stop_overdue_sweeps(time, cluster));
                 actions.extend(self.condemn_garbage(cluster));
@@ -331,6 +335,10 @@ impl Leader {
             Input::BlobsDeleted { chunks } => {
                 self.deleting = false;
                 vec![self.report_deleted(chunks)]
+            }
+            Input::JobEvicted { job, reason } => {
+                self.record_eviction(&job, &reason);
+                vec![]
             }
             Input::GpuLimits(limits) => {
                 self.gpu_limits = limits;
@@ -427,7 +435,8 @@ impl Leader {
     /// Decides when a trial may start again after failed or lost attempts.
     fn back_off(&mut self, time: Time, cluster: &Cluster, trial: TrialId, tries: u32) {
         let is_external = |sweep: &Sweep| sweep.spec.is_external();
-        if tries == 0 || cluster.sweep(trial.sweep).is_some_and(is_external) {
+        let least = self.eviction_wait_ms(cluster, trial);
+        if (tries == 0 && least == 0) || cluster.sweep(trial.sweep).is_some_and(is_external) {
             self.not_before.remove(&trial);
             return;
         }
@@ -435,7 +444,7 @@ impl Leader {
             .config
             .backoff_ms
             .saturating_mul(1 << tries.saturating_sub(1).min(16));
-        let wait = doubled.min(self.config.backoff_ms_max);
+        let wait = doubled.min(self.config.backoff_ms_max).max(least);
         self.not_before
             .insert(trial, Now(time.now.0.saturating_add(wait)));
     }

@@ -16,7 +16,7 @@ pub struct Trouble {
 pub enum TroubleKind {
     /// The driver reports the GPU as lost or broken, or the operator's check of the machine fails.
     Broken,
-    /// No trial runs on the GPU, but its memory is in use.
+    /// No trial runs on the GPU, but its memory is in use. Or trials have left too much in the `/dev/shm` of a pod.
     Occupied,
     /// The result of a check is still to come. Nothing starts there, but nobody is notified.
     Checking,

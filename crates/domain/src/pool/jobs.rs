@@ -124,9 +124,9 @@ impl Job {
     pub fn listed(&mut self, now: Now, state: Option<&JobState>) {
         if self.phase == Phase::Stopped {
             match state {
-                None | Some(JobState::Ended | JobState::Failed(_)) => self.enter(now, Phase::Gone),
-                Some(_) if now.since(self.since) >= END_MS_MAX => self.stop(now),
-                Some(_) => {}
+                _ if state.is_none_or(JobState::is_over) => self.enter(now, Phase::Gone),
+                _ if now.since(self.since) >= END_MS_MAX => self.stop(now),
+                _ => {}
             }
         }
         if !self.is_active() {
@@ -135,8 +135,7 @@ impl Job {
         let missing_since = self.missing_since.unwrap_or(now);
         self.missing_since = state.is_none().then_some(missing_since);
         self.was_accepted |= state.is_some();
-        self.is_over =
-            !self.has_worker && matches!(state, Some(JobState::Ended | JobState::Failed(_)));
+        self.is_over = !self.has_worker && state.is_some_and(JobState::is_over);
         match state {
             // A connected worker shows more than a list.
             _ if self.has_worker => self.enter(now, Phase::Running),
@@ -149,7 +148,7 @@ impl Job {
                 self.enter(now, Phase::Running);
             }
             Some(JobState::Ended) => self.stop(now),
-            Some(JobState::Failed(reason)) => self.fail(now, reason),
+            Some(JobState::Failed(reason) | JobState::Evicted(reason)) => self.fail(now, reason),
             None if now.since(missing_since) < MISSING_MS_MAX => {}
             None if self.was_accepted => self.fail(now, "the cluster no longer lists it"),
             None => self.stop(now),

@@ -72,7 +72,13 @@ pub fn examples() -> Vec<(&'static str, Command)> {
     let (from, to, name) = (worker, WorkerId(7), "host-0007".to_owned());
     let (device, reason) = (gpu(), "it runs elsewhere".to_owned());
     let members = vec![(id, places[0].clone())];
+    let evict = Command::Evict {
+        id,
+        reason: "disk".to_owned(),
+        at,
+    };
     vec![
+        ("evict", evict),
         ("close", Command::Close(closure)),
         ("reopen", Command::Reopen { worker, device }),
         ("keep-closed", Command::KeepClosed { from, to, name }),

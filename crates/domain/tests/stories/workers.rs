@@ -1,5 +1,7 @@
 //! Which worker gets a trial, and the reason if there is none.
 
+mod evictions;
+
 use bonfire_domain::command::{Admission, Command};
 use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::leader::Input;

@@ -1,0 +1,65 @@
+//! Records why a cluster has ended the job of an attempt, and fails a trial that is evicted again and again without getting further.
+
+use super::{AttemptRecord, Cluster, Trial, TrialState};
+use crate::effect::Effect;
+use crate::fault::{AttemptEnd, Failure, LostCause, failed};
+use crate::id::{AttemptId, WallMs};
+
+/// A trial fails at this many evictions since its last new checkpoint. It may be their cause, and would else get new jobs for ever.
+const EVICTIONS_MAX: usize = 3;
+
+impl Cluster {
+    /// See [`Command::Evict`](crate::command::Command::Evict). Repeating it changes nothing.
+    pub(super) fn record_eviction(
+        &mut self,
+        id: AttemptId,
+        reason: String,
+        at: WallMs,
+    ) -> Option<Vec<Effect>> {
+        let attempt = id.attempt.without_member();
+        let is_open = |trial: &Trial| !trial.state.is_terminal() && !trial.is_current(attempt);
+        if !is_open(self.sweep(id.trial.sweep)?.live_trial(id.trial.number)?) {
+            return None;
+        }
+        let sweep = self.sweep_mut(id.trial.sweep).ok()?;
+        let trial = sweep.live_mut(id.trial.number).ok()?;
+        let mut records = trial.history.iter_mut();
+        let record = records.find(|record| record.attempt.without_member() == attempt)?;
+        let (_, end) = record.ended.as_mut()?;
+        // Any other end has a reason of its own.
+        if !matches!(
+            end,
+            AttemptEnd::Yielded | AttemptEnd::Lost(LostCause::JobEnded)
+        ) {
+            return None;
+        }
+        *end = failed(Failure::Evicted, &reason);
+        let evictions = trial.evictions_without_progress();
+        // A trial that has started again meanwhile, or was paused, gets another chance.
+        if evictions < EVICTIONS_MAX || trial.state != TrialState::Pending {
+            return None;
+        }
+        let reason = format!(
+            "the cluster ended {evictions} of its jobs before it saved a new checkpoint: give the pool's jobs more, or let their trials use less; the last time, {reason}"
+        );
+        trial.reason = Some(reason.into());
+        Some(self.transition(id.trial, TrialState::Failed, at))
+    }
+}
+
+impl Trial {
+    /// Whether one more eviction would fail it.
+    pub(crate) fn has_no_eviction_left(&self) -> bool {
+        self.evictions_without_progress() + 1 >= EVICTIONS_MAX
+    }
+
+    fn evictions_without_progress(&self) -> usize {
+        let step = self.last_checkpoint().map_or(0, |c| c.step);
+        let counts = |record: &&AttemptRecord| {
+            let end = record.ended.as_ref().map(|(_, end)| end);
+            record.from_step == step
+                && matches!(end, Some(AttemptEnd::Failed { failure, .. }) if *failure == Failure::Evicted)
+        };
+        self.history.iter().filter(counts).count()
+    }
+}
