@@ -14,8 +14,9 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::Now;
 use bonfire_domain::job::JOB_LABEL;
+use bonfire_domain::leader;
 use bonfire_domain::order::Order;
-use bonfire_domain::pool::{ClusterError, Pools, Reply, Request};
+use bonfire_domain::pool::{ClusterError, JobState, Pools, Reply, Request};
 use bonfire_domain::view::PoolDocument;
 use bonfire_proto::Token;
 use tokio::sync::{mpsc, watch};
@@ -207,6 +208,16 @@ impl Driver {
     }
 
     fn receive(&mut self, pool: usize, reply: Reply) {
+        if let Reply::Listed(Ok(jobs)) = &reply {
+            for (job, state) in jobs {
+                if let JobState::Evicted(reason) = state {
+                    let (job, reason) = (job.clone(), reason.clone());
+                    // If the queue is full, this eviction does not count.
+                    let input = leader::Input::JobEvicted { job, reason };
+                    let _ = self.parts.app.try_send(Input::Leader(input));
+                }
+            }
+        }
         if let Some(problem) = self.pools.receive(self.now(), pool, reply) {
             tracing::warn!(pool = self.sites[pool].config.settings.name, "{problem}");
         }

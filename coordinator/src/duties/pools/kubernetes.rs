@@ -1,7 +1,9 @@
 //! Jobs on Kubernetes, through `kubectl`. Each is a Job with one pod, and a Secret of the same name with its token.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
+use bonfire_domain::job::{POD_CPUS, POD_MEMORY, POD_SHM};
 use bonfire_domain::pool::{ClusterError, JobState};
 use serde_json::{Value, json};
 
@@ -16,8 +18,10 @@ const JOB: &str = "bonfire-job";
 const GRACE_SECONDS: u32 = 130;
 /// If no coordinator deletes a Job that has ended, Kubernetes does after this time.
 const KEPT_SECONDS: u32 = 3_600;
+/// The reason with which the kubelet ends a pod that uses too much. A drain or a preemption deletes the pod instead.
+const EVICTED: &str = "Evicted";
 /// Parts of the errors of an API server that restarts or is overloaded.
-const BUSY: [&str; 13] = [
+const BUSY: [&str; 14] = [
     NO_ANSWER,
     "was refused",
     "connection refused",
@@ -27,6 +31,7 @@ const BUSY: [&str; 13] = [
     "TLS handshake timeout",
     "unexpected EOF",
     "context deadline exceeded",
+    "Client.Timeout",
     "etcdserver:",
     "(ServiceUnavailable)",
     "(TooManyRequests)",
@@ -36,6 +41,13 @@ const BUSY: [&str; 13] = [
 const UNCONFIGURED: &str = "localhost:8080";
 
 impl Kubernetes {
+    /// The first of `cpu` and `memory` for which the worker has neither a limit nor a request.
+    pub(super) fn unrequested(&self) -> Option<&'static str> {
+        let container = &self.template["spec"]["containers"][0];
+        let mut resources = ["cpu", "memory"].into_iter();
+        resources.find(|resource| asked_as(container, resource).is_none())
+    }
+
     async fn kubectl(&self, arguments: &[&str], input: &str) -> Result<String, String> {
         let mut kubectl = command("kubectl");
         kubectl.args(
@@ -61,7 +73,8 @@ impl Kubernetes {
 
     pub(super) async fn start(&self, job: &NewJob<'_>) -> Result<(), ClusterError> {
         let objects = objects(&self.template, job).to_string();
-        self.kubectl(&["create", "--filename=-"], &objects)
+        // For its own validation, `kubectl` would download the schemas each time.
+        self.kubectl(&["create", "--validate=false", "--filename=-"], &objects)
             .await
             .map(drop)
             .map_err(classify)
@@ -76,18 +89,18 @@ impl Kubernetes {
             .await
             .map_err(classify)?;
         let states = read_list(&objects);
-        if !states
+        // Only events say why a Job gets no pod, for example because of a quota. And a pod whose worker has ended well may not show that
+        // it was evicted.
+        let is_waiting = states
             .values()
-            .any(|state| *state == JobState::Queued(None))
-        {
-            return Ok(states);
+            .any(|state| *state == JobState::Queued(None));
+        let is_over = states.values().any(JobState::is_over);
+        for (is_needed, reason) in [(is_waiting, "FailedCreate"), (is_over, EVICTED)] {
+            if is_needed {
+                let selector = format!("--field-selector=reason={reason}");
+                objects.extend(self.get("events", &selector).await.map_err(classify)?);
+            }
         }
-        // Only events say why a Job gets no pod, for example because of a quota.
-        objects.extend(
-            self.get("events", "--field-selector=reason=FailedCreate")
-                .await
-                .map_err(classify)?,
-        );
         Ok(read_list(&objects))
     }
 
@@ -149,6 +162,7 @@ fn objects(template: &Value, job: &NewJob<'_>) -> Value {
     if spec["terminationGracePeriodSeconds"].is_null() {
         spec["terminationGracePeriodSeconds"] = json!(GRACE_SECONDS);
     }
+    let mut variables = pod_variables(spec, job.memory);
     let container = &mut spec["containers"][0];
     // Kubernetes would replace `$(NAME)` by a variable.
     container["command"] = job
@@ -158,7 +172,7 @@ fn objects(template: &Value, job: &NewJob<'_>) -> Value {
         .collect();
     // The status of a pod that has failed then has its last lines.
     container["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
-    let mut variables = container["env"].as_array().cloned().unwrap_or_default();
+    variables.extend(container["env"].as_array().into_iter().flatten().cloned());
     variables.push(json!({ "name": "BONFIRE_TOKEN", "valueFrom": { "secretKeyRef": { "name": name, "key": "token" } } }));
     container["env"] = variables.into();
     let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": { "token": job.token.text() } });
@@ -167,6 +181,52 @@ fn objects(template: &Value, job: &NewJob<'_>) -> Value {
     let job =
         json!({ "apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec });
     json!({ "apiVersion": "v1", "kind": "List", "items": [secret, job] })
+}
+
+/// Tells the worker what its pod has asked for: without a limit, it only sees the whole node. The template can replace these variables.
+///
+/// - `offered`: `offers.memory`, for a pod that asks for no memory.
+fn pod_variables(spec: &Value, offered: Option<u64>) -> Vec<Value> {
+    let container = &spec["containers"][0];
+    let variable = |name: &str, resource: &str, default: Option<u64>| match asked_as(
+        container, resource,
+    ) {
+        Some(kind) => {
+            json!({ "name": name, "valueFrom": { "resourceFieldRef": { "resource": format!("{kind}.{resource}") } } })
+        }
+        None => json!({ "name": name, "value": default.unwrap_or(0).to_string() }),
+    };
+    let mut variables = vec![
+        variable(POD_CPUS, "cpu", None),
+        variable(POD_MEMORY, "memory", offered),
+    ];
+    if has_own_shared_memory(spec) {
+        variables.push(json!({ "name": POD_SHM, "value": "/dev/shm" }));
+    }
+    variables
+}
+
+/// Where a container says how much of a resource it may use.
+fn asked_as(container: &Value, resource: &str) -> Option<&'static str> {
+    let mut kinds = ["limits", "requests"].into_iter();
+    kinds.find(|kind| !container["resources"][*kind][resource].is_null())
+}
+
+/// Whether nothing but the worker's container uses its `/dev/shm`.
+fn has_own_shared_memory(spec: &Value) -> bool {
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let mounts = list(&spec["containers"][0]["volumeMounts"]);
+    let is_on_it = |mount: &&Value| {
+        let path = mount["mountPath"].as_str().unwrap_or_default();
+        Path::new("/dev/shm").starts_with(path) || Path::new(path).starts_with("/dev/shm")
+    };
+    let is_of_pod = |mount: &Value| {
+        let mut volumes = list(&spec["volumes"]).into_iter();
+        volumes.any(|volume| volume["name"] == mount["name"] && volume["emptyDir"].is_object())
+    };
+    spec["hostIPC"] != true
+        && list(&spec["containers"]).len() == 1
+        && mounts.iter().filter(is_on_it).all(is_of_pod)
 }
 
 /// `objects`: Jobs, their pods, and events.
@@ -183,7 +243,15 @@ fn read_list(objects: &[Value]) -> BTreeMap<String, JobState> {
     let read = |job: &Value| {
         let (name, full_name) = (job_name(job), job["metadata"]["name"].as_str());
         let state = match pods.get(&name) {
-            Some(pod) => pod_state(pod, &job["spec"]["template"]),
+            Some(pod) => {
+                let template = &job["spec"]["template"];
+                let state = pod_state(pod, template);
+                let event = events.get(&pod["metadata"]["name"].as_str()).copied();
+                let reason = eviction(pod, template, event.flatten());
+                reason
+                    .filter(|_| state.is_over())
+                    .map_or(state, JobState::Evicted)
+            }
             // Somebody has deleted the pod.
             None if ["Failed", "Complete"]
                 .iter()
@@ -209,6 +277,19 @@ fn read_list(objects: &[Value]) -> BTreeMap<String, JobState> {
 
 fn job_name(object: &Value) -> Option<&str> {
     object["metadata"]["labels"][JOB].as_str()
+}
+
+/// Why the cluster has ended a pod, if that was for what the pod used. `event`: the message of the event of its eviction.
+fn eviction(pod: &Value, template: &Value, event: Option<&str>) -> Option<String> {
+    let status = &pod["status"];
+    let is_for_use = status["reason"] == EVICTED || status["reason"] == "DeadlineExceeded";
+    if let Some(message) = status["message"].as_str().filter(|_| is_for_use).or(event) {
+        return Some(format!("its pod was evicted: {}", message.trim()));
+    }
+    // The reason alone is also given if the kernel has only killed a trial, and the worker ends much later.
+    let end = &worker_state(pod, template)?["terminated"];
+    (end["reason"] == "OOMKilled" && end["exitCode"] == 137)
+        .then(|| "its pod ran out of memory (OOMKilled)".to_owned())
 }
 
 /// A sidecar keeps a pod in the phase `Running` before and after its worker runs, so the worker's container counts first.
@@ -280,127 +361,4 @@ fn container_states(pod: &Value) -> impl Iterator<Item = &Value> {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use bonfire_proto::Token;
-
-    use super::*;
-    use crate::config::pools::kinds::check_template;
-
-    #[track_caller]
-    fn check(pod_status: Value, expected: JobState) {
-        let metadata = json!({ "name": "bonfire-a-1", "labels": { JOB: "a-1" } });
-        let message = "Error creating: pods \"bonfire-a-1-x\" is forbidden: exceeded quota: gpus";
-        let mut objects = vec![
-            json!({ "kind": "Job", "metadata": metadata, "spec": { "template": { "spec": { "containers": [{ "name": "worker" }] } } } }),
-            json!({ "kind": "Event", "involvedObject": { "name": "bonfire-a-1" }, "message": message }),
-        ];
-        objects.extend(
-            (!pod_status.is_null())
-                .then(|| json!({ "kind": "Pod", "metadata": metadata, "status": pod_status })),
-        );
-        assert_eq!(read_list(&objects), [("a-1".to_owned(), expected)].into());
-    }
-
-    #[test]
-    fn eviction_is_no_failure_and_reasons_are_passed_on() {
-        let queued = |reason: &str| JobState::Queued(Some(reason.to_owned()));
-        check(Value::Null, queued("exceeded quota: gpus"));
-        let unscheduled =
-            json!({ "type": "PodScheduled", "status": "False", "message": "Insufficient cpu" });
-        check(
-            json!({ "phase": "Pending", "conditions": [unscheduled] }),
-            queued("Insufficient cpu"),
-        );
-        let container = |state| json!([{ "state": state }]);
-        let waiting = container(json!({ "waiting": { "reason": "ImagePullBackOff" } }));
-        check(
-            json!({ "phase": "Pending", "containerStatuses": waiting }),
-            queued("ImagePullBackOff"),
-        );
-        let failed = JobState::Failed("its container has ended with exit code 2".to_owned());
-        let ended = container(json!({ "terminated": { "exitCode": 2 } }));
-        check(
-            json!({ "phase": "Failed", "containerStatuses": ended }),
-            failed,
-        );
-        let evicted = json!({ "type": "DisruptionTarget", "status": "True" });
-        check(
-            json!({ "phase": "Failed", "conditions": [evicted] }),
-            JobState::Ended,
-        );
-    }
-
-    #[test]
-    fn the_container_of_the_worker_counts_and_not_a_sidecar() {
-        let pod = |proxy: &Value, worker: &Value| {
-            let containers =
-                json!([{ "name": "proxy", "state": proxy }, { "name": "worker", "state": worker }]);
-            json!({ "phase": "Running", "containerStatuses": containers })
-        };
-        let running = json!({ "running": {} });
-        let ended = |code: u8| json!({ "terminated": { "exitCode": code } });
-        let waiting = |reason: &str| json!({ "waiting": { "reason": reason } });
-        let failed = |reason: &str| JobState::Failed(reason.to_owned());
-        check(pod(&ended(1), &running), JobState::Running);
-        check(pod(&running, &ended(0)), JobState::Ended);
-        check(
-            pod(&ended(1), &ended(2)),
-            failed("its container has ended with exit code 2"),
-        );
-        check(
-            pod(&running, &waiting("ErrImagePull")),
-            JobState::Queued(Some("ErrImagePull".to_owned())),
-        );
-        check(
-            pod(&running, &waiting("InvalidImageName")),
-            failed("InvalidImageName"),
-        );
-    }
-
-    #[test]
-    fn quotas_and_silence_are_no_lasting_faults() {
-        let check = |text: &str, kind: fn(String) -> ClusterError| {
-            assert_eq!(classify(text.to_owned()), kind(text.to_owned()));
-        };
-        check("is forbidden: exceeded quota: jobs", ClusterError::Full);
-        check(
-            "The connection to the server k8s:6443 was refused",
-            ClusterError::Busy,
-        );
-        check("Error from server (TooManyRequests)", ClusterError::Busy);
-        check(
-            "The connection to the server localhost:8080 was refused",
-            ClusterError::Broken,
-        );
-        check(
-            "Unable to connect to the server: tls: failed to verify certificate",
-            ClusterError::Broken,
-        );
-    }
-
-    #[test]
-    fn only_the_secret_has_the_token() {
-        let pod = json!({ "spec": { "containers": [{ "image": "bonfire:1", "env": [{ "name": "A", "value": "b" }] }] } });
-        let token = Token::from_bits([7; 32]);
-        let job = NewJob {
-            name: "a-b-1",
-            worker: vec!["bonfire".to_owned(), "--labels=x=$(A)".to_owned()],
-            token: &token,
-            log: "".into(),
-        };
-        let items = &objects(&check_template(&pod).unwrap(), &job)["items"];
-        assert_eq!(items[0]["stringData"]["token"], token.text());
-        assert!(!items[1].to_string().contains(token.expose()));
-        let pod = &items[1]["spec"]["template"];
-        assert_eq!(
-            pod["metadata"]["labels"],
-            json!({ POOL: "a-b", JOB: "a-b-1" })
-        );
-        assert_eq!(
-            pod["spec"]["containers"][0]["command"][1],
-            "--labels=x=$$(A)"
-        );
-        assert_eq!(pod["spec"]["containers"][0]["env"][0]["name"], "A");
-    }
-}
+mod tests;

@@ -35,6 +35,8 @@ pub(super) struct NewJob<'a> {
     /// The command line of its worker.
     pub(super) worker: Vec<String>,
     pub(super) token: &'a Token,
+    /// `offers.memory`, in bytes.
+    pub(super) memory: Option<u64>,
     /// The file for its output.
     pub(super) log: PathBuf,
 }
@@ -45,6 +47,14 @@ impl Site {
             .nodes
             .iter()
             .flat_map(|nodes| nodes.addresses.values());
+        if let Kind::Kubernetes(kubernetes) = &config.kind
+            && let Some(resource) = kubernetes.unrequested()
+        {
+            tracing::warn!(
+                pool = config.settings.name,
+                "the template asks for no {resource}, so workers compete with other pods for it: add resources.limits to its first container"
+            );
+        }
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let group: Vec<String> = group.cloned().collect();
         Site {
@@ -93,6 +103,7 @@ impl Site {
             name: job,
             worker: self.worker_command(job),
             token,
+            memory: self.config.settings.offer.memory,
             log: self.log(job),
         };
         match &self.config.kind {
