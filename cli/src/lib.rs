@@ -41,6 +41,9 @@ pub fn main() -> ExitCode {
     {
         return bonfire_worker::executor_main();
     }
+    if let Some(code) = bonfire_worker::run_as_first_process() {
+        return code;
+    }
     let cli = match args::parse() {
         Ok(cli) => cli,
         Err(error) => return report_arguments(&error),

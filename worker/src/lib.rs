@@ -16,7 +16,9 @@ pub use executor::executor_main;
 pub use gpus::Gpus;
 pub use gpus::check::{CheckReport, GpuReport, ModelReport, SpeedReport, check_gpus};
 pub use machine::disk::remove_all;
+pub use machine::output::{is_container_log, is_journal};
 pub use machine::ports::{PortRange, listen as listen_in_range};
+pub use machine::process::first::run_as_first_process;
 pub use machine::{cores, host_name, may_be_shared};
 
 /// A slot without an agent, for tests with real executors.

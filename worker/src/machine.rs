@@ -5,6 +5,8 @@ pub mod cgroup;
 pub mod clock;
 pub mod disk;
 pub mod locked_memory;
+pub mod output;
+pub mod pod;
 pub mod ports;
 pub mod process;
 pub mod remedy;
@@ -34,7 +36,8 @@ const NETWORK_FILE_SYSTEMS: [u32; 8] = [
 pub fn cores() -> usize {
     let of_system = std::thread::available_parallelism().map_or(1, usize::from);
     let of_job = SlurmJob::current().and_then(|job| job.cores);
-    of_system.min(of_job.unwrap_or(usize::MAX))
+    let limits = [of_job, pod::cores()];
+    limits.into_iter().flatten().fold(of_system, usize::min)
 }
 
 /// Whether other machines may use this folder, too. Locks on network file systems often only hold within one machine.
@@ -72,12 +75,17 @@ pub fn host_name() -> Option<String> {
     Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
-/// Memory for this worker in bytes: that of the machine, its container or its job; 0 if it is unknown.
+/// Memory for this worker in bytes: that of the machine, its container, its job or its pod; 0 if it is unknown.
 pub fn memory() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = line.and_then(|l| l.split_whitespace().next()?.parse::<u64>().ok());
     let of_job = SlurmJob::current().and_then(|job| job.memory);
-    let limits = [kib.map(|kib| kib * 1_024), cgroup::memory_max(), of_job];
+    let limits = [
+        kib.map(|kib| kib * 1_024),
+        cgroup::memory_max(),
+        of_job,
+        pod::memory(),
+    ];
     limits.into_iter().flatten().min().unwrap_or_default()
 }

@@ -2,21 +2,25 @@
 
 mod check;
 mod gpu;
+mod shared_memory;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::order::{Trouble, TroubleKind};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::check::Check;
 use self::gpu::{Usage, decide_trouble, used_percent_max};
+use self::shared_memory::{CROWDED, SharedMemory};
 use super::error::WorkerError;
 use crate::config::WorkerConfig;
 use crate::gpus::{Found, GpuMonitor};
+use crate::machine;
 
 /// Time between two readings of a GPU whose memory is being released.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,6 +35,8 @@ pub(super) struct Health {
     usage: Mutex<BTreeMap<String, Usage>>,
     used_percent_max: u64,
     driver: Arc<Mutex<Driver>>,
+    /// Only if no other worker or program uses it.
+    shared_memory: Option<Mutex<SharedMemory>>,
     shutdown: CancellationToken,
     _driver_task: AbortOnDropHandle<()>,
 }
@@ -62,7 +68,9 @@ impl Health {
             };
         }));
         let devices = found.gpus.iter().map(|gpu| gpu.device.clone());
+        let watch = |folder| Mutex::new(SharedMemory::new(folder, machine::memory() / 4));
         Ok(Health {
+            shared_memory: machine::pod::own_shared_memory().map(watch),
             used_percent_max: used_percent_max(),
             monitor: GpuMonitor::start(&found.gpus).map_err(WorkerError::Start)?,
             check: Check::start(&config.check, spool),
@@ -78,7 +86,9 @@ impl Health {
         let driver = lock(&self.driver).error.clone();
         let driver = driver.map(|text| (TroubleKind::NoDriver, text));
         let check = self.check.as_ref().and_then(Check::trouble);
-        let of_machine = driver.into_iter().chain(check).map(|found| (None, found));
+        let crowded = self.crowded().map(|text| (TroubleKind::Occupied, text));
+        let of_machine = [driver, check, crowded].into_iter().flatten();
+        let of_machine = of_machine.map(|found| (None, found));
         let devices: Vec<String> = lock(&self.usage).keys().cloned().collect();
         let of_gpus = devices.into_iter().filter_map(|device| {
             let found = self.of_gpu(&device)?;
@@ -108,11 +118,30 @@ impl Health {
         }
     }
 
+    /// Notes whether any attempt runs, and how one has ended.
+    pub fn note_attempts(&self, is_running: bool, end: Option<&AttemptEnd>) {
+        if let Some(memory) = &self.shared_memory {
+            lock(memory).note(is_running, end);
+        }
+    }
+
+    fn crowded(&self) -> Option<String> {
+        let is_crowded = lock(self.shared_memory.as_ref()?).is_crowded;
+        is_crowded.then(|| CROWDED.to_owned())
+    }
+
     /// Looks again just before an attempt starts on these GPUs. Returns why it must not.
     pub async fn before_start(&self, devices: &[String]) -> Option<String> {
         if let Some(check) = &self.check
             && let Some(problem) = check.result().await
         {
+            return Some(problem);
+        }
+        let is_ready = |memory: &Mutex<SharedMemory>| lock(memory).prepare_start();
+        while !self.shared_memory.as_ref().is_none_or(is_ready) {
+            tokio::time::sleep(RELEASE_INTERVAL).await;
+        }
+        if let Some(problem) = self.crowded() {
             return Some(problem);
         }
         self.look_at(devices).await

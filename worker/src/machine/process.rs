@@ -1,5 +1,6 @@
 //! This process and others: their memory, descendants, priority and environment.
 
+pub mod first;
 pub mod memory;
 pub mod tree;
 

@@ -178,7 +178,9 @@ impl SlotSupervisors {
             let is_busy = is_busy || matches!(attempt.diagnosis, Diagnosis::Running { .. });
             attempt.end.is_some() && attempt.loading.is_none() && !is_busy
         };
+        let mut end = None;
         if let Some(attempt) = supervisor.attempt.take_if(is_over) {
+            end.clone_from(&attempt.end);
             supervisor.hand_backs = match attempt.progress.is_handed_back {
                 true => supervisor.hand_backs.saturating_add(1),
                 false => 0,
@@ -188,6 +190,8 @@ impl SlotSupervisors {
                     .map(|event| event_input(slot, event)),
             );
         }
+        let is_running = self.attempts().any(|attempt| attempt.loading.is_none());
+        self.health.note_attempts(is_running, end.as_ref());
         inputs
     }
 

@@ -24,8 +24,8 @@ impl Cores {
     /// - `has_gpu`: slots with and without a GPU share the cores separately, see [`machine::threads`].
     pub fn claim(count: usize, has_gpu: bool) -> Cores {
         let mut allowed = allowed_cores();
-        // With a quota of processor time, the machine is shared with others whose claims cannot be seen.
-        if count >= allowed.len() || machine::cores() < allowed.len() {
+        // With a quota of processor time, and in a pod, the machine is shared with others whose claims cannot be seen.
+        if count >= allowed.len() || machine::cores() < allowed.len() || machine::pod::is_pod() {
             return Cores::default();
         }
         // Neither do containers see each other's claims, so they begin at different cores.

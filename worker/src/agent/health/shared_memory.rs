@@ -1,0 +1,160 @@
+//! Removes what killed trials leave in the `/dev/shm` of a pod, where it would count as used memory until the pod ends.
+//!
+//! Nothing says which trial a file belongs to. So files are only removed while no trial runs, and only those that have come since then.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::fault::AttemptEnd;
+
+use crate::machine::disk::remove_all;
+
+/// Sizes are added up in the main loop, so only those of this many files.
+const MEASURED_MAX: usize = 10_000;
+pub(super) const CROWDED: &str = "a failed trial may have left much in /dev/shm, which is cleared when the running trials have ended";
+
+pub(super) struct SharedMemory {
+    folder: PathBuf,
+    /// With more new bytes than this after a failure, the worker takes no trials until it has removed them.
+    new_bytes_max: u64,
+    /// What was there before the running trials began.
+    kept: BTreeSet<OsString>,
+    is_in_use: bool,
+    /// Whether a program has had no chance to clean up.
+    has_leftovers: bool,
+    pub is_crowded: bool,
+    /// The thread that deletes files.
+    removal: Option<std::thread::JoinHandle<()>>,
+}
+
+impl SharedMemory {
+    pub fn new(folder: PathBuf, new_bytes_max: u64) -> SharedMemory {
+        SharedMemory {
+            kept: names(&folder),
+            folder,
+            new_bytes_max,
+            is_in_use: false,
+            has_leftovers: false,
+            is_crowded: false,
+            removal: None,
+        }
+    }
+
+    /// Must be called when an attempt begins or ends.
+    ///
+    /// - `is_in_use`: whether any attempt runs now.
+    /// - `end`: that of an attempt that has ended.
+    pub fn note(&mut self, is_in_use: bool, end: Option<&AttemptEnd>) {
+        self.is_in_use = is_in_use;
+        // What a complete program leaves may be a cache for later trials.
+        self.has_leftovers |= end.is_some_and(|end| *end != AttemptEnd::Reached);
+        if self.has_leftovers && !is_in_use {
+            self.remove_new();
+            (self.has_leftovers, self.is_crowded) = (false, false);
+        } else if matches!(end, Some(AttemptEnd::Failed { .. } | AttemptEnd::Lost(_))) {
+            self.is_crowded = bytes(self.new_paths()) > self.new_bytes_max;
+        }
+    }
+
+    /// Must be called before an attempt starts, until it returns true: the memory of removed files is free.
+    pub fn prepare_start(&mut self) -> bool {
+        self.removal.take_if(|thread| thread.is_finished());
+        if self.removal.is_none() && !self.is_in_use {
+            self.kept = names(&self.folder);
+        }
+        self.removal.is_none()
+    }
+
+    fn new_paths(&self) -> Vec<PathBuf> {
+        let all = names(&self.folder);
+        let new = all.difference(&self.kept);
+        new.map(|name| self.folder.join(name)).collect()
+    }
+
+    /// Moves the files away at once, so that the next trial does not find a part of them.
+    fn remove_new(&mut self) {
+        let paths = self.new_paths();
+        if paths.is_empty() {
+            return;
+        }
+        tracing::info!(
+            "removing what trials have left in {}",
+            self.folder.display()
+        );
+        let number = crate::machine::random().unwrap_or_default();
+        let trash = self.folder.join(format!(".bonfire-removed-{number}"));
+        let _ = fs::create_dir(&trash);
+        for (number, path) in paths.iter().enumerate() {
+            // Fails for the files of other users, which stay.
+            let _ = fs::rename(path, trash.join(number.to_string()));
+        }
+        let remove = move || drop(remove_all(&trash));
+        self.removal = std::thread::Builder::new().spawn(remove).ok();
+    }
+}
+
+fn names(folder: &Path) -> BTreeSet<OsString> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.map(|entry| entry.file_name()).collect()
+}
+
+/// The memory that these files and folders take.
+fn bytes(mut paths: Vec<PathBuf>) -> u64 {
+    let mut sum = 0;
+    for _ in 0..MEASURED_MAX {
+        let Some(path) = paths.pop() else { break };
+        let Ok(file) = path.symlink_metadata() else {
+            continue;
+        };
+        sum += file.blocks() * 512;
+        if file.is_dir() {
+            let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+            paths.extend(entries.take(MEASURED_MAX).map(|entry| entry.path()));
+        }
+    }
+    sum
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use bonfire_domain::fault::{Failure, failed};
+
+    use super::*;
+
+    #[test]
+    fn leftovers_go_when_the_last_trial_has_ended() {
+        let folder = tempfile::tempdir().unwrap();
+        let write =
+            |name: &str, bytes: usize| fs::write(folder.path().join(name), vec![1; bytes]).unwrap();
+        let mut memory = SharedMemory::new(folder.path().to_owned(), 50_000);
+        let start = |memory: &mut SharedMemory| {
+            while !memory.prepare_start() {
+                std::thread::yield_now();
+            }
+            memory.note(true, None);
+        };
+        let killed = failed(Failure::OutOfMemory, "");
+        start(&mut memory);
+        write("cache", 100_000);
+        memory.note(false, Some(&AttemptEnd::Reached));
+
+        start(&mut memory);
+        write("small", 1);
+        start(&mut memory);
+        memory.note(true, Some(&killed));
+        assert!(!memory.is_crowded);
+        start(&mut memory);
+        write("large", 100_000);
+        memory.note(true, Some(&killed));
+        assert!(memory.is_crowded && names(folder.path()).len() == 3);
+
+        memory.note(false, Some(&AttemptEnd::Reached));
+        start(&mut memory);
+        assert!(!memory.is_crowded);
+        assert_eq!(names(folder.path()), [OsString::from("cache")].into());
+    }
+}
