@@ -34,7 +34,7 @@ pub async fn up(global: &Global, args: &Up) -> Outcome {
         .run_unless_stopped(LocalCoordinator::start(config))
         .await?;
     let workers = coordinator.start_workers(args.local);
-    announce(&coordinator, &data, &[]);
+    announce(&coordinator, &data, &[], &[]);
     run_until_stopped(coordinator, Some(workers), signals).await
 }
 
@@ -84,17 +84,19 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
     // Not in `up`, where users' programs would inherit the limit.
     raise_open_files_limit();
     let (data, joined) = (config.data.clone(), config.join.clone());
+    let names = config.certificate_names.clone();
     let coordinator = signals
         .run_unless_stopped(LocalCoordinator::start(config))
         .await?;
-    announce(&coordinator, &data, &joined);
+    announce(&coordinator, &data, &joined, &names);
     run_until_stopped(coordinator, None, signals).await
 }
 
 /// Prints the address of the fleet and how to join it.
 ///
 /// - `joined`: all addresses, if there are several coordinators.
-fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String]) {
+/// - `names`: the configured names of this one.
+fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String], names: &[String]) {
     let address = coordinator.address();
     // Absolute paths, so that the commands work in any folder.
     let file = |name: &str| {
@@ -103,17 +105,25 @@ fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String]) {
     };
     let token = file("token");
     let quoted_token = text::quoted(&token);
-    let join_address = match joined.is_empty() {
-        true => address_for_others(&address),
-        false => joined.join(","),
+    let is_container = bonfire_worker::is_container_log();
+    // Others seldom know a container by its own host name.
+    let name = names
+        .iter()
+        .find(|name| is_container && !name.contains(['*', ':']));
+    let join_address = match (joined.is_empty(), name, address.rsplit_once(':')) {
+        (true, Some(name), Some((_, port))) => format!("{name}:{port}"),
+        (true, ..) => address_for_others(&address),
+        (false, ..) => joined.join(","),
     };
     let encrypts = coordinator.token().authority().is_some();
     let is_loopback = address
         .parse::<SocketAddr>()
         .is_ok_and(|at| at.ip().is_loopback());
     let join = match coordinator.worker_token() {
-        // Other machines cannot read the file.
-        Some(token) if !is_loopback => join_with_token(&join_address, token),
+        // Other machines cannot read the file. But many can read the logs of containers and services.
+        Some(token) if !is_loopback && !is_container && !bonfire_worker::is_journal() => {
+            join_with_token(&join_address, token)
+        }
         Some(_) => join_with_file(&join_address, &file(WORKER_TOKEN)),
         None => join_with_file(&join_address, &token),
     };
@@ -152,13 +162,18 @@ fn join_with_file(address: &str, file: &str) -> String {
     format!("bonfire worker --coordinator {address} --token-file {file}")
 }
 
-/// The address for other machines. If the coordinator listens on all interfaces, this is the host name.
+/// The address for other machines. If the coordinator listens on all interfaces, this is the host name, or `HOST` in place of the id of a
+/// container.
 pub(super) fn address_for_others(address: &str) -> String {
     let listens = address.parse::<SocketAddr>();
     match listens.ok().filter(|at| at.ip().is_unspecified()) {
         None => address.to_owned(),
         Some(at) => {
-            let name = bonfire_worker::host_name().unwrap_or_else(|| "HOST".to_owned());
+            let is_id =
+                |name: &String| name.len() == 12 && name.bytes().all(|c| c.is_ascii_hexdigit());
+            let name = bonfire_worker::host_name()
+                .filter(|name| !(is_id(name) && bonfire_worker::is_container_log()));
+            let name = name.unwrap_or_else(|| "HOST".to_owned());
             format!("{name}:{}", at.port())
         }
     }
