@@ -2,14 +2,13 @@
 //!
 //! Source of the format: <https://github.com/opencontainers/image-spec/blob/main/image-layout.md>.
 
-mod manifests;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bonfire_client::{Error, cannot_write};
+use bonfire_serving::manifests::{self, PORT};
 use bonfire_serving::model::TrainedModel;
 use flate2::{Compression, GzBuilder};
 use ring::digest::{SHA256, digest};
@@ -19,7 +18,6 @@ use crate::args::{Global, Package};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::{note, print_result};
 
-const PORT: u16 = 8000;
 /// An unprivileged user.
 const USER: &str = "65532:65532";
 const CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
@@ -49,13 +47,14 @@ pub async fn package(global: &Global, args: &Package) -> Outcome {
     }
     let image = Image::of(&trained)
         .map_err(|e| Error::failed(format!("cannot read the program and its libraries: {e}")))?;
-    let digest = image.write(to).map_err(cannot_write(to))?;
     let name = args.name.clone().unwrap_or_else(|| image.reference.clone());
+    let digest = image.write(to, &name).map_err(cannot_write(to))?;
     let service = manifests::Service {
         name: &trained.name,
         image: &name,
         replicas: args.replicas,
         architecture: architecture(),
+        weights_bytes: trained.weights.len() as u64,
     };
     let mut files = vec![to.display().to_string()];
     if let Some(file) = &args.kubernetes {
@@ -139,8 +138,8 @@ impl Image {
         self.reference.rsplit(':').next().unwrap_or("1")
     }
 
-    /// Writes the image in the OCI layout, and returns the digest of its manifest.
-    fn write(&self, to: &Path) -> io::Result<String> {
+    /// Writes the image in the OCI layout, and returns the digest of its manifest. `name`: the one that it gets when it is loaded.
+    fn write(&self, to: &Path, name: &str) -> io::Result<String> {
         let blobs = to.join("blobs/sha256");
         fs::create_dir_all(&blobs)?;
         let put = |bytes: &[u8], kind: &str| {
@@ -176,6 +175,16 @@ impl Image {
             "rootfs": { "type": "layers", "diff_ids": diff_ids },
         });
         let config = put(config.to_string().as_bytes(), "config.v1+json")?;
+        // Docker before version 25 only reads this file, which `docker save` writes.
+        let path = |blob: &Value| {
+            Some(format!(
+                "blobs/{}",
+                blob["digest"].as_str()?.replace(':', "/")
+            ))
+        };
+        let (name, paths) = (full_name(name), Vec::from_iter(layers.iter().map(path)));
+        let saved = json!([{ "Config": path(&config), "RepoTags": [name], "Layers": paths }]);
+        fs::write(to.join("manifest.json"), saved.to_string())?;
         let manifest = json!({
             "schemaVersion": 2,
             "mediaType": "application/vnd.oci.image.manifest.v1+json",
@@ -184,12 +193,27 @@ impl Image {
         });
         let mut manifest = put(manifest.to_string().as_bytes(), "manifest.v1+json")?;
         let digest = manifest["digest"].as_str().unwrap_or_default().to_owned();
-        manifest["annotations"] = json!({ "org.opencontainers.image.ref.name": self.tag() });
+        manifest["annotations"] = json!({ "org.opencontainers.image.ref.name": self.tag(), "io.containerd.image.name": name });
         let index: Value = json!({ "schemaVersion": 2, "manifests": [manifest] });
         fs::write(to.join("index.json"), index.to_string())?;
         fs::write(to.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
         Ok(digest)
     }
+}
+
+/// The name of an image with its registry and its tag, and without a digest.
+fn full_name(name: &str) -> String {
+    let name = name.split('@').next().unwrap_or(name);
+    let registry = match name.split_once('/') {
+        Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => "",
+        Some(_) => "docker.io/",
+        None => "docker.io/library/",
+    };
+    let has_tag = name
+        .rsplit('/')
+        .next()
+        .is_some_and(|last| last.contains(':'));
+    format!("{registry}{name}{}", if has_tag { "" } else { ":latest" })
 }
 
 /// The architecture of this program, as images and Kubernetes name it.
@@ -312,6 +336,13 @@ mod tests {
         fs::write(folder.join("liby.so"), "").unwrap();
         std::os::unix::fs::symlink("libx-2.so.1", &link).unwrap();
         assert_eq!(links_to(&library).unwrap(), [link]);
+    }
+
+    #[test]
+    fn names_are_completed_as_by_docker() {
+        assert_eq!(full_name("m:1"), "docker.io/library/m:1");
+        assert_eq!(full_name("team/m"), "docker.io/team/m:latest");
+        assert_eq!(full_name("host:5000/m@sha256:ab"), "host:5000/m:latest");
     }
 
     #[test]

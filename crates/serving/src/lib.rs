@@ -2,5 +2,6 @@
 //!
 //! This crate does not print, and knows no exit codes, flags or signals.
 
+pub mod manifests;
 pub mod model;
 pub mod server;

@@ -1,10 +1,24 @@
 //! Manifests for running an image on Kubernetes and Amazon ECS.
 
-use bonfire_serving::server::{DRAIN_TIME, FINISH_TIMEOUT, HEALTH_TIMEOUT};
 use serde_json::{Value, json};
 
-use super::PORT;
+use crate::server::{DRAIN_TIME, FINISH_TIMEOUT, HEALTH_TIMEOUT};
 
+/// The port of the server in an image.
+pub const PORT: u16 = 8000;
+/// A server has this many copies of the weights while it loads them.
+const COPIES_AT_START: u64 = 3;
+/// What a server needs besides the weights.
+const BASE_MIB: u64 = 256;
+/// The sizes of Fargate's tasks: CPU units, the most memory for them in GiB, and its step.
+const FARGATE_SIZES: [(u32, u64, u64); 6] = [
+    (512, 4, 1),
+    (1_024, 8, 1),
+    (2_048, 16, 1),
+    (4_096, 30, 1),
+    (8_192, 60, 4),
+    (16_384, 120, 8),
+];
 /// Kubernetes removes a pod from its service and stops it at the same time. This pause before SIGTERM lets the routes change first.
 const PRE_STOP_SECONDS: u64 = 5;
 /// Time from SIGTERM until the server may be killed.
@@ -16,6 +30,7 @@ pub struct Service<'a> {
     pub replicas: u16,
     /// `amd64` or `arm64`.
     pub architecture: &'a str,
+    pub weights_bytes: u64,
 }
 
 /// Kubernetes allows 63 characters. This leaves room for `model-` in front and `-token` at the end.
@@ -45,6 +60,25 @@ fn account_and_region(image: &str) -> Option<(&str, &str)> {
 }
 
 impl Service<'_> {
+    /// The memory that a server needs to start.
+    fn start_mib(&self) -> u64 {
+        BASE_MIB + COPIES_AT_START * (self.weights_bytes >> 20)
+    }
+
+    /// The most that it may use, with room for requests.
+    fn limit_gib(&self) -> u64 {
+        (self.start_mib() + BASE_MIB).div_ceil(1_024)
+    }
+
+    /// The smallest task with enough memory, or the largest one: its CPU units, and its memory in MiB.
+    fn fargate_size(&self) -> (u32, u64) {
+        let gib = self.limit_gib();
+        let [.., largest] = FARGATE_SIZES;
+        let mut sizes = FARGATE_SIZES.into_iter();
+        let (cpu, most, step) = sizes.find(|(_, most, _)| gib <= *most).unwrap_or(largest);
+        (cpu, gib.next_multiple_of(step).min(most) * 1_024)
+    }
+
     /// Deployment, service, autoscaler and disruption budget.
     pub fn kubernetes(&self) -> String {
         let name = dns_label(self.name);
@@ -60,19 +94,22 @@ impl Service<'_> {
             "image": self.image,
             "ports": [{ "name": "http", "containerPort": PORT }],
             "env": [{ "name": "BONFIRE_SERVE_TOKEN", "valueFrom": { "secretKeyRef": token } }],
+            // A large model may need minutes to load.
+            "startupProbe": { "httpGet": { "path": "/v2/health/live", "port": "http" }, "periodSeconds": 2, "failureThreshold": 300 },
             "readinessProbe": probe("/v2/health/ready"),
             "livenessProbe": probe("/v2/health/live"),
             // The image has no program `sleep`.
             "lifecycle": { "preStop": { "sleep": { "seconds": PRE_STOP_SECONDS } } },
             "resources": {
-                "requests": { "cpu": "250m", "memory": "256Mi" },
-                "limits": { "memory": "1Gi" },
+                "requests": { "cpu": "250m", "memory": format!("{}Mi", self.start_mib()) },
+                "limits": { "memory": format!("{}Gi", self.limit_gib()) },
             },
             "securityContext": {
                 "allowPrivilegeEscalation": false,
                 "readOnlyRootFilesystem": true,
                 "runAsNonRoot": true,
                 "capabilities": { "drop": ["ALL"] },
+                "seccompProfile": { "type": "RuntimeDefault" },
             },
         });
         let selector = json!({ "matchLabels": labels });
@@ -180,12 +217,13 @@ impl Service<'_> {
                 },
             },
         });
+        let (cpu, memory) = self.fargate_size();
         let task = json!({
             "family": name,
             "networkMode": "awsvpc",
             "requiresCompatibilities": ["FARGATE"],
-            "cpu": "512",
-            "memory": "1024",
+            "cpu": cpu.to_string(),
+            "memory": memory.to_string(),
             "runtimePlatform": { "operatingSystemFamily": "LINUX", "cpuArchitecture": architecture },
             "executionRoleArn": format!("arn:{partition}:iam::{account}:role/ecsTaskExecutionRole"),
             "containerDefinitions": [container],
@@ -251,12 +289,32 @@ mod tests {
                 image,
                 replicas: 2,
                 architecture,
+                weights_bytes: 0,
             };
             let [(_, task), _] = service.ecs();
             assert_eq!(task["runtimePlatform"]["cpuArchitecture"], platform);
             let secret = &task["containerDefinitions"][0]["secrets"][0];
             assert_eq!(secret["valueFrom"], format!("{token}:parameter/m-token"));
         }
+    }
+
+    #[test]
+    fn tasks_have_memory_for_the_model_and_a_size_that_fargate_offers() {
+        let size = |mib: u64| {
+            let service = Service {
+                name: "m",
+                image: "m:1",
+                replicas: 2,
+                architecture: "amd64",
+                weights_bytes: mib << 20,
+            };
+            service.fargate_size()
+        };
+        assert_eq!(size(1), (512, 1_024));
+        assert_eq!(size(500), (512, 2_048));
+        assert_eq!(size(2_000), (1_024, 7_168));
+        assert_eq!(size(11_000), (8_192, 36 * 1_024));
+        assert_eq!(size(100_000), (16_384, 120 * 1_024));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::{assert_clean, assert_one};
 #[rustfmt::skip]
 const ORDERS: &[(&str, &str)] = &[
     ("cli/src/", "args output connect dataset+fleet sweep trial+mlflow model serve deployment apply lib main"),
-    ("crates/serving/src/", "model server lib"),
+    ("crates/serving/src/", "model server manifests lib"),
     ("coordinator/src/", "config observe+access replication app tracking blobs duties api server peers backups lib tests"),
     ("crates/engine/src/", "error+numbers device kernels metrics networks+optimise train trees+pretrained+custom builtin predict+export+speed lib"),
     ("worker/src/", "machine protocol gpus config agent+executor lib"),
