@@ -91,7 +91,7 @@ pub enum WorkerCommand {
         /// GPUs to test: auto, or numbers such as 0,1
         #[arg(long, value_name = "LIST", value_parser = parse_gpus, default_value = "auto")]
         gpus: Gpus,
-        /// Also measure how fast networks of the size of ResNet-50 and BERT-base train, with random weights
+        /// Also train ResNet-50 and BERT-base with random weights: measure their speed, and compare a step with the CPU
         #[arg(long)]
         speed: bool,
     },

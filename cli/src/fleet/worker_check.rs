@@ -76,8 +76,6 @@ fn describe_gpu(gpu: &GpuReport) -> String {
 }
 
 fn describe_models(models: &[ModelReport]) -> String {
-    let percent =
-        |share: Option<f64>| or_dash(share.map(|share| format!("{:.4} %", 100.0 * share)));
     let resume = |m: &ModelReport| match m.exact_resume {
         Some(true) => "exact",
         Some(false) => "differs",
@@ -107,6 +105,8 @@ fn describe_speed(networks: &[SpeedReport]) -> String {
             ("network", Left, &|n| n.model.to_owned()),
             ("precision", Left, &|n| n.precision.to_owned()),
             ("batch", Right, &|n| n.batch.to_string()),
+            ("loss differs by", Right, &|n| percent(n.loss_difference)),
+            ("gradient by", Right, &|n| percent(n.gradient_difference)),
             ("samples/s", Right, &|n| speed(n.samples_per_second)),
             ("result", Left, &|n| {
                 result(n.skipped.as_ref(), n.problem.as_ref())
@@ -121,6 +121,10 @@ fn result(skipped: Option<&String>, problem: Option<&String>) -> String {
         (Some(why), None) => format!("skipped: {why}"),
         (None, None) => "ok".to_owned(),
     }
+}
+
+fn percent(share: Option<f64>) -> String {
+    or_dash(share.map(|share| format!("{:.4} %", 100.0 * share)))
 }
 
 fn speed(samples_per_second: Option<f64>) -> String {

@@ -5,6 +5,7 @@ mod models;
 pub(super) mod speed;
 pub(super) mod training;
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::path::Path;
 
 use bonfire_domain::spec::{DeviceSpec, Precision};
@@ -73,14 +74,21 @@ pub struct SpeedReport {
     pub batch: usize,
     pub parameters: Option<usize>,
     pub samples_per_second: Option<f64>,
+    /// The relative difference between the losses of a step on the GPU and on the CPU.
+    pub loss_difference: Option<f64>,
+    /// The largest one between the gradients of a parameter.
+    pub gradient_difference: Option<f64>,
     /// The GPU lacks this precision, or the memory. That is no failure.
     pub skipped: Option<String>,
     pub problem: Option<String>,
 }
 
+/// By the name of the network. Each takes long, and serves all GPUs and precisions.
+type StepsOnCpu = BTreeMap<&'static str, Trained>;
+
 /// Checks the GPUs that a worker would offer.
 ///
-/// - `with_speed`: also trains large networks.
+/// - `with_speed`: also trains large networks, and compares a step of each with the CPU.
 /// - `folder`: for temporary files.
 /// - `progress`: gets the device, the model and the precision of each check.
 ///
@@ -97,13 +105,14 @@ pub async fn check_gpus(
     if let Some(error) = found.driver_error.filter(|_| found.gpus.is_empty()) {
         return Err(error);
     }
+    let mut on_cpu = StepsOnCpu::new();
     for gpu in found.gpus {
         let mut report = GpuReport::new(&gpu);
         if let Some(local) = &gpu.for_models {
             let progress = |model: &str, precision: &str| progress(&gpu.device, model, precision);
             report.models = check_models(local, folder, &progress).await;
             if with_speed {
-                report.speed = measure_networks(local, &progress).await;
+                report.speed = check_networks(local, &mut on_cpu, &progress).await;
             }
         }
         reports.push(report);
@@ -188,9 +197,7 @@ async fn check_model(
     let on_gpu = train(compared.clone()).await?;
     report.samples_per_second = on_gpu.samples_per_second;
     let on_cpu = task(Precision::F32, &DeviceSpec::Cpu, compared);
-    let on_cpu = on_cpu.run::<Trained>(&[]).await;
-    let on_cpu =
-        on_cpu.map_err(|error| GpuTaskError::new(&format!("on the CPU: {}", error.text)))?;
+    let on_cpu = run_on_cpu(on_cpu).await?;
     report.cpu_samples_per_second = on_cpu.samples_per_second;
     let differences = Differences::between(&on_gpu, &on_cpu);
     report.loss_difference = Some(differences.loss);
@@ -211,7 +218,17 @@ async fn check_model(
     Ok(())
 }
 
-async fn measure_networks(gpu: &LocalGpu, progress: &impl Fn(&str, &str)) -> Vec<SpeedReport> {
+/// An error is a failure, also if memory has run out.
+async fn run_on_cpu(task: GpuTask) -> Result<Trained, GpuTaskError> {
+    let result = task.run::<Trained>(&[]).await;
+    result.map_err(|error| GpuTaskError::new(&format!("on the CPU: {}", error.text)))
+}
+
+async fn check_networks(
+    gpu: &LocalGpu,
+    on_cpu: &mut StepsOnCpu,
+    progress: &impl Fn(&str, &str),
+) -> Vec<SpeedReport> {
     let mut reports = Vec::new();
     for (model, architecture, input) in speed::networks() {
         for precision in [Precision::F32, Precision::Bf16, Precision::F16] {
@@ -222,18 +239,15 @@ async fn measure_networks(gpu: &LocalGpu, progress: &impl Fn(&str, &str)) -> Vec
                 ..SpeedReport::default()
             };
             progress(model, report.precision);
-            let task = GpuTask::Speed(Box::new(SpeedTest {
+            let test = SpeedTest {
                 architecture: architecture.clone(),
                 input: input.clone(),
                 rows: report.batch,
                 precision,
                 device: gpu.device.clone(),
-            }));
-            match task.run::<Speed>(&gpu.variables).await {
-                Ok(speed) => {
-                    report.parameters = Some(speed.parameters);
-                    report.samples_per_second = Some(speed.samples_per_second);
-                }
+            };
+            match check_network(test, gpu, on_cpu, &mut report).await {
+                Ok(()) => {}
                 Err(error) if error.is_unsupported && precision != Precision::F32 => {
                     report.skipped = Some(format!("the GPU has no {}", report.precision));
                 }
@@ -246,6 +260,38 @@ async fn measure_networks(gpu: &LocalGpu, progress: &impl Fn(&str, &str)) -> Vec
         }
     }
     reports
+}
+
+/// Fills `report` as far as it gets.
+async fn check_network(
+    test: SpeedTest,
+    gpu: &LocalGpu,
+    on_cpu: &mut StepsOnCpu,
+    report: &mut SpeedReport,
+) -> Result<(), GpuTaskError> {
+    let precision = test.precision;
+    let task = GpuTask::Speed(Box::new(test.clone()));
+    let speed = task.run::<Speed>(&gpu.variables).await?;
+    report.parameters = Some(speed.parameters);
+    report.samples_per_second = Some(speed.samples_per_second);
+    let task = GpuTask::Step(Box::new(test.clone()));
+    let on_gpu = task.run::<Trained>(&gpu.variables).await?;
+    let on_cpu = match on_cpu.entry(report.model) {
+        Entry::Occupied(known) => known.into_mut(),
+        Entry::Vacant(place) => {
+            let task = GpuTask::Step(Box::new(SpeedTest {
+                precision: Precision::F32,
+                device: DeviceSpec::Cpu,
+                ..test
+            }));
+            place.insert(run_on_cpu(task).await?)
+        }
+    };
+    let differences = Differences::between(&on_gpu, on_cpu);
+    report.loss_difference = Some(differences.loss);
+    report.gradient_difference = Some(differences.gradient);
+    let problem = differences.problem(precision, 1.0);
+    problem.map_or(Ok(()), |problem| Err(GpuTaskError::new(&problem)))
 }
 
 fn name_of(precision: Precision) -> &'static str {

@@ -33,6 +33,8 @@ pub(super) enum GpuTask {
     Train(Training),
     /// Returns a [`super::check::speed::Speed`].
     Speed(Box<SpeedTest>),
+    /// Returns a [`super::check::training::Trained`].
+    Step(Box<SpeedTest>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -63,10 +65,18 @@ impl GpuTask {
         &self,
         variables: &[(String, String)],
     ) -> Result<T, GpuTaskError> {
-        let mut launch = Launch::of_this_binary(1).with_variables(variables);
+        // The other tasks compute little on the CPU, or measure the speed of one core.
+        let threads = match self {
+            GpuTask::Step(_) => std::thread::available_parallelism().map_or(1, usize::from),
+            _ => 1,
+        };
+        let mut launch = Launch::of_this_binary(threads).with_variables(variables);
         let task = json!(self).to_string();
         launch.args.extend([TASK_ARGUMENT.into(), task.into()]);
-        let seconds = if matches!(self, GpuTask::Train(_) | GpuTask::Speed(_)) {
+        let seconds = if matches!(
+            self,
+            GpuTask::Train(_) | GpuTask::Speed(_) | GpuTask::Step(_)
+        ) {
             1_800
         } else {
             120
@@ -101,6 +111,7 @@ impl GpuTask {
             GpuTask::Test(device) => json!(bonfire_engine::test_device(&device)?),
             GpuTask::Train(training) => json!(training.run()?),
             GpuTask::Speed(test) => json!(test.run()?),
+            GpuTask::Step(test) => json!(test.step()?),
         })
     }
 }

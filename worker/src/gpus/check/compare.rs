@@ -78,7 +78,7 @@ pub fn relative_difference(found: &[f32], expected: &[f32], norm_min: f64) -> f6
     difference / norm.max(f64::MIN_POSITIVE)
 }
 
-fn norm_of(values: impl Iterator<Item = f32>) -> f64 {
+pub(super) fn norm_of(values: impl Iterator<Item = f32>) -> f64 {
     values.map(|x| f64::from(x).powi(2)).sum::<f64>().sqrt()
 }
 

@@ -1,5 +1,5 @@
-//! Measures how fast networks of a realistic size train, for `bonfire worker check --speed`. `bench/peers/gpu_speed.py` does the same with
-//! PyTorch.
+//! Networks of a realistic size, for `bonfire worker check --speed`: how fast they train, and the results of a step. They get other kernels
+//! than small models. `bench/peers/gpu_speed.py` measures the same with PyTorch.
 
 use std::time::Duration;
 
@@ -8,16 +8,21 @@ use bonfire_domain::dataset::{BlobRef, InputShape};
 use bonfire_domain::network::{Architecture, Bert, ImagePreprocessing, Network, Resnet};
 use bonfire_domain::spec::{DeviceSpec, ModelSpec, Precision};
 use bonfire_engine::pretrained::random_weights;
-use bonfire_engine::{TrainError, TrainerConfig, build_network};
+use bonfire_engine::{
+    Batch, GradientTrainer, ShardGradient, TrainError, TrainerConfig, build_network,
+};
 use serde::{Deserialize, Serialize};
 
+use super::compare::norm_of;
 use super::models::{batch, classes, read_spec};
-use super::training::measure;
+use super::training::{Trained, first_pass, measure};
 
 /// Rows in a batch.
 pub const ROWS: usize = 32;
 /// For how long the speed is measured at least.
 const MEASURING_TIME: Duration = Duration::from_secs(4);
+/// To how many numbers the gradient of a parameter is reduced. It is a prime, so that no rows or columns share theirs.
+const FOLDED_VALUES: usize = 1_021;
 
 /// The name, the layers and the input of each network.
 pub fn networks() -> [(&'static str, Architecture, InputShape); 2] {
@@ -65,12 +70,52 @@ impl SpeedTest {
     /// # Errors
     /// Those of the trainer.
     pub fn run(&self) -> Result<Speed, TrainError> {
-        let mut spec = read_spec(
-            "data: { dataset: d, label: y }\ntask: classification\nmodel: { kind: pretrained, name: random, train: all }\n\
-             optimizer: { kind: adamw, lr: 0.0001 }\n",
+        let mut trainer = self.build(
+            self.architecture.clone(),
+            "optimizer: { kind: adamw, lr: 0.0001 }",
         )?;
+        Ok(Speed {
+            parameters: trainer.parameters(),
+            samples_per_second: measure(trainer.as_mut(), &self.batch(), MEASURING_TIME)?,
+        })
+    }
+
+    /// The results of one step, with folded gradients. It has no dropout, whose random numbers differ between devices.
+    ///
+    /// # Errors
+    /// Those of the trainer.
+    pub fn step(&self) -> Result<Trained, TrainError> {
+        let mut architecture = self.architecture.clone();
+        if let Architecture::Bert(sizes) = &mut architecture {
+            (sizes.dropout, sizes.attention_dropout) = (0.0, 0.0);
+        }
+        let mut trainer = self.build(
+            architecture,
+            "optimizer: { kind: sgd, lr: 1.0, momentum: 0.0, weight_decay: 0.0, clip_norm: none }\n\
+             schedule: { kind: constant, warmup: 0.0 }",
+        )?;
+        fill_head(trainer.as_mut())?;
+        let (mut trained, loss) = first_pass(trainer.as_mut(), &self.batch(), fold)?;
+        let all = trained.gradients.iter().flat_map(|(_, values)| values);
+        trained.steps = vec![[loss, norm_of(all.copied())]];
+        Ok(trained)
+    }
+
+    fn batch(&self) -> Batch {
+        batch(&self.input, &classes(), self.rows)
+    }
+
+    /// - `settings`: further lines of the spec.
+    fn build(
+        &self,
+        architecture: Architecture,
+        settings: &str,
+    ) -> Result<Box<dyn GradientTrainer>, TrainError> {
+        let mut spec = read_spec(&format!(
+            "data: {{ dataset: d, label: y }}\ntask: classification\nmodel: {{ kind: pretrained, name: random, train: all }}\n{settings}\n"
+        ))?;
         spec.train.precision = self.precision;
-        let weights = random_weights(&self.architecture);
+        let weights = random_weights(&architecture);
         if let ModelSpec::Pretrained(model) = &mut spec.model {
             model.network = Some(Box::new(Network {
                 source: None,
@@ -81,24 +126,107 @@ impl SpeedTest {
                 },
                 tokenizer: None,
                 features_in_bf16: false,
-                architecture: self.architecture.clone(),
+                architecture,
             }));
         }
-        let output = classes();
-        let mut trainer = build_network(&TrainerConfig {
+        build_network(&TrainerConfig {
             spec: &spec,
             input: &self.input,
-            output: &output,
+            output: &classes(),
             total_steps: u32::MAX.into(),
             steps_per_epoch: u32::MAX.into(),
             device: self.device.clone(),
             pretrained: &weights,
-        })?;
-        drop(weights);
-        let batch = batch(&self.input, &output, self.rows);
-        Ok(Speed {
-            parameters: trainer.parameters(),
-            samples_per_second: measure(trainer.as_mut(), &batch, MEASURING_TIME)?,
         })
+    }
+}
+
+/// The head starts as zeros, so all other gradients would be zero. An update with a made-up gradient gives it the same weights on all devices.
+fn fill_head(trainer: &mut dyn GradientTrainer) -> Result<(), TrainError> {
+    let mut sum = vec![0.0; trainer.parameters()];
+    let parameters = trainer.info().parameter_ranges();
+    for (_, range) in parameters.filter(|(path, _)| *path == "head.weight") {
+        let size = (range.len() as f32).sqrt().recip();
+        range.for_each(|at| sum[at] = size * sign(at));
+    }
+    let gradient = ShardGradient {
+        sum,
+        weight: 1.0,
+        samples: 1,
+        ..ShardGradient::default()
+    };
+    trainer.apply(0, &gradient, false).map(drop)
+}
+
+/// Adds the values, with random signs, to a few sums. That keeps norms and distances to within some percent, and each value counts.
+///
+/// Source: Charikar et al. 2002, "Finding frequent items in data streams" (count sketch).
+fn fold(values: &[f32]) -> Vec<f32> {
+    let mut sums = vec![0.0; values.len().min(FOLDED_VALUES)];
+    for (at, value) in values.iter().enumerate() {
+        sums[at % FOLDED_VALUES] += sign(at) * value;
+    }
+    sums
+}
+
+/// 1 or -1, from a hash of the position.
+fn sign(at: usize) -> f32 {
+    const ODD: u64 = 0x9E37_79B9_7F4A_7C15;
+    let mixed = (at as u64).wrapping_mul(ODD);
+    match (mixed ^ (mixed >> 32)).wrapping_mul(ODD) >> 63 {
+        0 => 1.0,
+        _ => -1.0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::super::compare::{Differences, relative_difference};
+    use super::*;
+
+    #[test]
+    fn folding_keeps_distances() {
+        let expected = vec![1.0; 768 * 768];
+        for wrong in [1, 128 * 128, 768 * 384] {
+            let mut found = expected.clone();
+            found[..wrong].fill(0.0);
+            let folded = relative_difference(&fold(&found), &fold(&expected), 0.0);
+            let ratio = folded / relative_difference(&found, &expected, 0.0);
+            assert!((0.9..1.1).contains(&ratio), "{wrong}: {ratio}");
+        }
+    }
+
+    #[test]
+    fn a_step_reaches_the_first_layer_and_a_wrong_gradient_there_is_found() {
+        let [_, (_, mut architecture, _)] = networks();
+        if let Architecture::Bert(sizes) = &mut architecture {
+            (
+                sizes.layers,
+                sizes.width,
+                sizes.inner_width,
+                sizes.vocabulary,
+            ) = (1, 24, 48, 251);
+        }
+        let step = |precision| {
+            let test = SpeedTest {
+                architecture: architecture.clone(),
+                input: InputShape::Bytes { context: 8 },
+                rows: 4,
+                precision,
+                device: DeviceSpec::Cpu,
+            };
+            test.step().unwrap()
+        };
+        let (exact, mut rounded) = (step(Precision::F32), step(Precision::Bf16));
+        let problem =
+            |found: &Trained| Differences::between(found, &exact).problem(Precision::Bf16, 1.0);
+        assert_eq!(problem(&rounded), None);
+        rounded.gradients[0].1.reverse();
+        assert!(
+            problem(&rounded)
+                .unwrap()
+                .starts_with("the gradients of body.words")
+        );
     }
 }

@@ -108,27 +108,47 @@ fn results_to_compare(
     trainer: &mut dyn GradientTrainer,
     batch: &Batch,
 ) -> Result<Trained, TrainError> {
+    let (first, _) = first_pass(trainer, batch, <[f32]>::to_vec)?;
+    Ok(Trained {
+        steps: train(trainer, batch, 0..STEPS, 1)?,
+        ..first
+    })
+}
+
+/// The predictions and the gradients, without an update. Also returns the loss.
+///
+/// - `keep`: what is kept of the gradient of a parameter.
+///
+/// # Errors
+/// Those of the trainer, or a result is not finite.
+pub(super) fn first_pass(
+    trainer: &mut dyn GradientTrainer,
+    batch: &Batch,
+    keep: fn(&[f32]) -> Vec<f32>,
+) -> Result<(Trained, f64), TrainError> {
     let predictions = trainer.predict(&mut batch.clone())?;
     let mut shard = ShardGradient::default();
-    trainer.accumulate(0, 0, batch.clone(), false)?;
+    trainer.accumulate(0, 0, batch.clone(), true)?;
     trainer.take_shard(&mut shard)?;
     let gradient = match &shard.on_device {
         Some(sums) => sums.read(0..trainer.parameters())?,
         None => shard.sum,
     };
+    let parameters = trainer.info().parameter_ranges();
+    let gradients = parameters.map(|(path, range)| (path.to_owned(), keep(&gradient[range])));
+    let gradients: Vec<_> = gradients.collect();
+    let kept = gradients.iter().flat_map(|(_, values)| values);
     // JSON has no such numbers.
-    if !predictions.iter().chain(&gradient).all(|x| x.is_finite()) {
+    if !shard.loss.is_finite() || !kept.chain(&predictions).all(|x| x.is_finite()) {
         let what = "a prediction or a gradient";
         return Err(TrainError::NonFinite { step: 0, what });
     }
-    let parameters = trainer.info().parameter_ranges();
-    let gradients = parameters.map(|(path, range)| (path.to_owned(), gradient[range].to_vec()));
-    Ok(Trained {
+    let trained = Trained {
         predictions,
-        gradients: gradients.collect(),
-        steps: train(trainer, batch, 0..STEPS, 1)?,
+        gradients,
         ..Trained::default()
-    })
+    };
+    Ok((trained, shard.loss / shard.weight))
 }
 
 /// Reads the results of each `log_every`th step.
