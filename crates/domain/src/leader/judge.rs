@@ -120,6 +120,28 @@ impl Leader {
         self.record_success(time, cluster, id)
     }
 
+    /// A program fails as soon as it loses a peer, which may be long before the leader declares that worker lost. Returns the commands
+    /// that excuse the failed attempts which still have a member on it. The machines of the other members are no longer suspect.
+    pub(super) fn excuse_peers_of(&mut self, cluster: &Cluster, lost: WorkerId) -> Vec<Command> {
+        let Some(worker) = cluster.worker(lost) else {
+            return vec![];
+        };
+        let mut commands = Vec::new();
+        for id in worker.attempts().map(|(_, id)| id.without_member()) {
+            let Some(trial) = cluster.current(id).filter(|trial| trial.has_failed()) else {
+                continue;
+            };
+            self.health.ledger.incidents.remove(&id);
+            // An excused failure counts against `retry.lost`. If that is used up, `retry.attempts` may still allow a restart.
+            let may_restart = |sweep: &Sweep| trial.lost < sweep.spec.retry.lost;
+            if cluster.sweep(id.trial.sweep).is_some_and(may_restart) {
+                let reason = format!("its worker {} was lost", worker.info.name);
+                commands.push(Command::Excuse { id, reason });
+            }
+        }
+        commands
+    }
+
     /// Returns why a failure does not count.
     fn judge_failure(
         &mut self,

@@ -286,7 +286,8 @@ impl Leader {
         for (_, id) in state.flat_map(WorkerState::attempts) {
             self.record_cut_short(time, cluster, worker, id);
         }
-        let mut commands = judge_loss(cluster, worker, cause, at);
+        let mut commands = self.excuse_peers_of(cluster, worker);
+        commands.extend(judge_loss(cluster, worker, cause, at));
         commands.push(command);
         self.change_worker(worker, commands)
     }

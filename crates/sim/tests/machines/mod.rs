@@ -59,6 +59,37 @@ fn a_job_that_fails_on_one_machine_completes_on_another() {
 }
 
 #[test]
+fn a_failure_does_not_count_if_the_worker_of_a_peer_turns_out_to_be_lost() {
+    // An early failure, and one after the time in which machines are suspected.
+    for (lost, after_s) in [(0, 60), (1, 60), (0, HOUR), (1, HOUR)] {
+        let mut room = Room::new(2, 1);
+        let job = room.submit("ann", Some(2 * HOUR), "resources: { gpu: 1, workers: 2 }");
+        room.pass(after_s);
+        room.fail_programs(1 - lost);
+        room.pass_without(60, Some(lost));
+        room.restart(lost, false);
+        room.pass(3 * HOUR);
+        assert_eq!(outcome(&room, job), ("completed", 2), "{lost} {after_s}");
+        let reason = attempts(&room, job).remove(0).not_counted.unwrap();
+        assert!(reason.ends_with("was lost"), "{reason}");
+        room.check();
+    }
+}
+
+#[test]
+fn a_lost_peer_does_not_take_away_the_retries_of_a_failure() {
+    let mut room = Room::new(2, 1);
+    let rest = "resources: { gpu: 1, workers: 2 }\nretry: { attempts: 2, lost: 0 }";
+    let job = room.submit("ann", Some(2 * HOUR), rest);
+    room.pass(HOUR);
+    room.fail_programs(0);
+    room.pass_without(60, Some(1));
+    room.restart(1, false);
+    room.pass(3 * HOUR);
+    assert_eq!(outcome(&room, job), ("completed", 2));
+}
+
+#[test]
 fn a_job_that_fails_on_one_gpu_of_the_only_machine_completes_on_another() {
     for busy_s in [0, 200] {
         let mut room = Room::new(1, 2);

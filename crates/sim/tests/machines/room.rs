@@ -177,6 +177,13 @@ impl Room {
         self.heartbeat(index);
     }
 
+    /// The programs on this machine fail at its next step.
+    pub fn fail_programs(&mut self, index: usize) {
+        for run in self.runs.values_mut().filter(|run| run.machine == index) {
+            (run.end_s, run.end) = (self.now_s, failed(Failure::Command, "exit code 1"));
+        }
+    }
+
     pub fn close(&mut self, index: usize, gpu: Option<&str>, drains: bool) {
         let info = &self.machines[index].info;
         self.command(Command::Close(Closure {
