@@ -90,11 +90,18 @@ def peak_bytes(running: Fleet, work: Callable[[], object]) -> int:
 
 
 @contextmanager
-def slowed(pid: int, share: float) -> Iterator[None]:
-    """Lets a process run only for this share of each 15 ms."""
+def slowed(pid: int, share: float, beside_others: bool = False) -> Iterator[None]:
+    """Lets a process run only for this share of each 15 ms.
+
+    `beside_others`: it is the share of what other processes get. On a busy machine, they also run only now and then.
+    """
+
+    def processes_per_core() -> float:
+        runnable = int(Path("/proc/loadavg").read_text().split()[3].split("/")[0])
+        return max(1, runnable / len(os.sched_getaffinity(0))) if beside_others else 1
 
     def interrupt() -> None:
-        for sent, part in [(signal.SIGSTOP, 1 - share), (signal.SIGCONT, share)]:
+        for sent, part in [(signal.SIGSTOP, (1 - share) * processes_per_core()), (signal.SIGCONT, share)]:
             with suppress(ProcessLookupError):
                 os.kill(pid, sent)
             time.sleep(0.015 * part)

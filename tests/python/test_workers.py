@@ -178,7 +178,7 @@ def test_a_slow_member_is_named_and_gets_fewer_shards_with_the_same_bits(tmp_pat
         running.run("run", spec)
         expected = weights(running, "last/0")
         wait_until(lambda: len(executors(running)) == 2, 600)
-        with slowed(executors(running)[1], 0.1):
+        with slowed(executors(running)[1], 0.1, beside_others=True):
             running.run("sweep", "submit", spec, "--set=resources.workers=2")
             wait_until(lambda: "s-" in running.run("trial", "list", "last"), 600)
             wait_until(lambda: "is slow to" in running.run("trial", "why", "last/0"), 120)
