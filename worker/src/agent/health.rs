@@ -1,6 +1,7 @@
 //! Finds out what keeps trials from this machine or from one of its GPUs. The coordinator learns it from the heartbeats.
 
 mod check;
+mod engine;
 mod gpu;
 mod shared_memory;
 
@@ -15,12 +16,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::check::Check;
+use self::engine::EngineWatch;
 use self::gpu::{Usage, decide_trouble, used_percent_max};
 use self::shared_memory::{CROWDED, SharedMemory};
 use super::error::WorkerError;
 use crate::config::WorkerConfig;
 use crate::gpus::{Found, GpuMonitor};
 use crate::machine;
+use crate::protocol::runtime::Engine;
 
 /// Time between two readings of a GPU whose memory is being released.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,6 +34,7 @@ const DRIVER_IS_BACK: &str =
 pub(super) struct Health {
     pub monitor: GpuMonitor,
     check: Option<Check>,
+    engine: Arc<EngineWatch>,
     /// By the name of the GPU in the fleet.
     usage: Mutex<BTreeMap<String, Usage>>,
     used_percent_max: u64,
@@ -39,6 +43,7 @@ pub(super) struct Health {
     shared_memory: Option<Mutex<SharedMemory>>,
     shutdown: CancellationToken,
     _driver_task: AbortOnDropHandle<()>,
+    _engine_task: AbortOnDropHandle<()>,
 }
 
 struct Driver {
@@ -69,8 +74,10 @@ impl Health {
         }));
         let devices = found.gpus.iter().map(|gpu| gpu.device.clone());
         let watch = |folder| Mutex::new(SharedMemory::new(folder, machine::memory() / 4));
+        let (engine, engine_task) = EngineWatch::start(spool);
         Ok(Health {
             shared_memory: machine::pod::own_shared_memory().map(watch),
+            engine,
             used_percent_max: used_percent_max(),
             monitor: GpuMonitor::start(&found.gpus).map_err(WorkerError::Start)?,
             check: Check::start(&config.check, spool),
@@ -78,6 +85,7 @@ impl Health {
             driver,
             shutdown,
             _driver_task: driver_task,
+            _engine_task: engine_task,
         })
     }
 
@@ -87,7 +95,9 @@ impl Health {
         let driver = driver.map(|text| (TroubleKind::NoDriver, text));
         let check = self.check.as_ref().and_then(Check::trouble);
         let crowded = self.crowded().map(|text| (TroubleKind::Occupied, text));
-        let of_machine = [driver, check, crowded].into_iter().flatten();
+        let engine = self.engine.problem();
+        let engine = engine.map(|text| (TroubleKind::NoEngine, text));
+        let of_machine = [driver, check, crowded, engine].into_iter().flatten();
         let of_machine = of_machine.map(|found| (None, found));
         let devices: Vec<String> = lock(&self.usage).keys().cloned().collect();
         let of_gpus = devices.into_iter().filter_map(|device| {
@@ -147,20 +157,30 @@ impl Health {
         self.look_at(devices).await
     }
 
+    /// The engine for a trial with an image, or why it must not start.
+    pub async fn engine(&self) -> Result<Engine, String> {
+        self.engine.get().await
+    }
+
     /// Begins to find out whether the machine or these GPUs are the cause of a failure. When the future ends, [`Health::troubles`] says so.
     /// `None` if there is nothing to ask.
     pub fn after_failure(
         self: &Arc<Self>,
         devices: Vec<String>,
     ) -> Option<impl Future<Output = ()> + Send + use<>> {
-        if self.check.is_none() && devices.is_empty() {
+        if self.check.is_none() && devices.is_empty() && !self.engine.is_wanted() {
             return None;
         }
         // At once, so that the next attempt already waits for it.
         self.check.iter().for_each(Check::ask);
         let health = Arc::clone(self);
         Some(async move {
-            let look = health.before_start(&devices);
+            let look = async {
+                if health.engine.is_wanted() {
+                    let _ = health.engine().await;
+                }
+                health.before_start(&devices).await
+            };
             health.shutdown.run_until_cancelled(look).await;
         })
     }
@@ -205,6 +225,9 @@ pub(super) fn log_changes(before: &[Trouble], now: &[Trouble]) {
         let place = device.as_deref().unwrap_or("this worker");
         match kind {
             TroubleKind::NoDriver => tracing::warn!("{text}"),
+            TroubleKind::NoEngine => {
+                tracing::warn!("{place} takes no trials with an image: {text}")
+            }
             _ => tracing::warn!("{place} takes no trials: {text}"),
         }
     }

@@ -196,13 +196,21 @@ impl SlotSupervisors {
         let (health, reports) = (Arc::clone(&self.health), self.reports.clone());
         let devices = attempt.devices.clone();
         let task = tokio::spawn(async move {
-            let result = match loader.load(order, &spec).await {
-                Ok(loaded) => {
-                    let allowed = allow_start(&health, &devices, &reports, id, hand_backs).await;
-                    allowed.map(|()| loaded)
+            let load = async {
+                // First, because the image may be a large download.
+                let engine = match spec.has_image() {
+                    true => Some(allow_start(|| health.engine(), &reports, id, hand_backs).await?),
+                    false => None,
+                };
+                let mut loaded = loader.load(order, &spec).await?;
+                if let Some(program) = &mut loaded.begin.program {
+                    program.engine = engine;
                 }
-                failed => failed,
+                let look = || async { health.before_start(&devices).await.map_or(Ok(()), Err) };
+                allow_start(look, &reports, id, hand_backs).await?;
+                Ok::<_, AttemptEnd>(loaded)
             };
+            let result = load.await;
             // Fails only if the agent has ended.
             let _ = results.send(TaskResult::Loaded { slot, id, result }).await;
         });

@@ -10,6 +10,17 @@ pub fn allow_all() {
     }
 }
 
+/// Whether a process of root beside this one can raise its limit. In an unprivileged container or a sandbox, none can.
+pub fn may_root_raise() -> bool {
+    const CAP_SYS_RESOURCE: u32 = 24;
+    let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
+    let status = read("status");
+    let possible = status.lines().find_map(|line| line.strip_prefix("CapBnd:"));
+    let possible = possible.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
+    let has_all_users = read("uid_map").contains(&u32::MAX.to_string());
+    has_all_users && possible.is_some_and(|bits| (bits >> CAP_SYS_RESOURCE) & 1 == 1)
+}
+
 /// What the system permits this process, in bytes; `None`: any amount.
 pub fn bytes_max() -> Option<u64> {
     let (_, hard) = getrlimit(Resource::RLIMIT_MEMLOCK).unwrap_or_default();

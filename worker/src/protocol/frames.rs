@@ -17,7 +17,7 @@ use bonfire_domain::{AttemptId, Digest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::runtime::Runtime;
+use super::runtime::Engine;
 use crate::machine::ports::PortRange;
 
 /// Maximum size of a frame. A larger length means that the other side is broken.
@@ -104,11 +104,19 @@ pub struct LocalProgram {
     /// Names of the variables with secrets.
     pub secrets: Vec<String>,
     /// What runs its container, if it has an image.
-    pub runtime: Option<Runtime>,
+    pub engine: Option<Engine>,
     /// The image, if it was uploaded.
     pub image: Option<LocalBlob>,
     /// Set if it runs on several workers, each of which uploads its part of a checkpoint.
     pub blobs: Option<BlobSocket>,
+}
+
+impl LocalProgram {
+    /// Whether Docker or Podman starts its processes, so that they are not descendants of the executor.
+    pub fn is_detached(&self) -> bool {
+        let engine = self.engine.as_ref();
+        engine.is_some_and(|engine| engine.runtime.is_detached())
+    }
 }
 
 /// Which of the attempt's members this one is. Ranks count from 0.

@@ -7,6 +7,7 @@ use bonfire_domain::admit::fit;
 use bonfire_domain::placement::Skip;
 use bonfire_domain::spec::{DeviceSpec, Spec};
 use bonfire_domain::view::{FleetDocument, PoolDocument};
+use bonfire_worker::protocol::runtime::Engine;
 use tokio::time::Instant;
 
 use super::Foreground;
@@ -26,6 +27,14 @@ impl Foreground {
     pub async fn check_fit(&self, spec: &Spec) -> Result<(), Error> {
         if self.pools.is_some() {
             return self.check_own_pools(spec).await;
+        }
+        // The workers of this command would wait for the engine.
+        if self.workers.is_some() && spec.has_image() {
+            let found = tokio::task::spawn_blocking(Engine::connect).await;
+            found
+                .map_err(|e| e.to_string())
+                .flatten()
+                .map_err(Error::failed)?;
         }
         let resources = &spec.resources;
         let needs_special_worker = fit::needs_special_worker(spec);

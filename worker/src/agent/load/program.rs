@@ -13,7 +13,6 @@ use crate::agent::blobs::cache::{Cache, Pin};
 use crate::agent::blobs::on_cache;
 use crate::agent::proxy::Proxy;
 use crate::protocol::frames::{LocalBlob, LocalProgram};
-use crate::protocol::runtime::Runtime;
 use crate::protocol::spool::metrics_file;
 
 /// With less space in bytes, a disk counts as full for the time being, and attempts wait for it.
@@ -72,7 +71,6 @@ impl Loader {
             worker_dir,
             mlflow_variables,
             secrets: program.secrets.clone(),
-            runtime: program.image.as_ref().and_then(|_| Runtime::find()),
             image,
             ..LocalProgram::default()
         })

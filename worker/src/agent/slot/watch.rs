@@ -13,9 +13,8 @@ use crate::agent::python::stacks::collect_stacks;
 use crate::machine::clock;
 use crate::machine::process::memory;
 use crate::machine::process::tree::descendants;
+use crate::protocol::container;
 use crate::protocol::frames::{Begin, ExecutorOrder};
-use crate::protocol::leftovers::marked;
-use crate::protocol::runtime::Runtime;
 use crate::protocol::secrets::secrets_of;
 use crate::protocol::spool::work_folder;
 
@@ -37,14 +36,14 @@ impl RunningProgram {
         let local = begin.program.as_ref()?;
         Some(RunningProgram {
             spool: begin.spool.clone(),
-            is_detached: local.runtime.is_some_and(Runtime::is_detached),
+            is_detached: local.is_detached(),
             secrets: local.secrets.clone(),
         })
     }
 
     pub fn processes(&self, executor: u32) -> Vec<u32> {
         match self.is_detached {
-            true => marked(&self.spool),
+            true => container::processes(&self.spool),
             false => Vec::from_iter(
                 descendants(executor)
                     .into_iter()
@@ -103,8 +102,12 @@ impl SlotState {
         let Some(current) = self.current.as_mut().filter(|_| has_limits) else {
             return;
         };
-        if let (Some(_), Some(limit)) = (&current.program, current.limits.memory) {
-            self.memory += memory::used_by_descendants(pid, limit);
+        if let (Some(program), Some(limit)) = (&current.program, current.limits.memory) {
+            let processes = match program.is_detached {
+                true => program.processes(pid),
+                false => descendants(pid),
+            };
+            self.memory += memory::used_together(&processes, limit);
         }
         let program = current.program.iter();
         let pids = || {

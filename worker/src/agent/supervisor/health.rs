@@ -8,7 +8,6 @@ use bonfire_domain::{AttemptId, Slot};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{SlotSupervisor, SlotSupervisors, TaskResult};
-use crate::agent::health::Health;
 use crate::agent::link::SharedReports;
 use crate::machine::clock;
 
@@ -29,19 +28,22 @@ pub(super) enum Diagnosis {
     Done,
 }
 
-/// `hand_backs`: how many attempts in a row the slot has handed back.
+/// Returns what `look` finds, unless that is a problem. `hand_backs`: how many attempts in a row the slot has handed back.
 ///
 /// # Errors
 /// The end with which the attempt is handed back. It costs the trial nothing.
-pub(super) async fn allow_start(
-    health: &Health,
-    devices: &[String],
+pub(super) async fn allow_start<T, F: Future<Output = Result<T, String>>>(
+    look: impl Fn() -> F,
     reports: &SharedReports,
     id: AttemptId,
     hand_backs: u32,
-) -> Result<(), AttemptEnd> {
+) -> Result<T, AttemptEnd> {
     let mut looks_left = 1_u32 << hand_backs.min(WAIT_DOUBLINGS_MAX);
-    while let Some(problem) = health.before_start(devices).await {
+    loop {
+        let problem = match look().await {
+            Ok(found) => return Ok(found),
+            Err(problem) => problem,
+        };
         looks_left -= 1;
         if looks_left == 0 {
             let text = format!("not started on this worker: {problem}");
@@ -51,7 +53,6 @@ pub(super) async fn allow_start(
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
-    Ok(())
 }
 
 impl SlotSupervisor {

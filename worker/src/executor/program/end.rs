@@ -21,8 +21,8 @@ use super::team::{CHECK_INTERVAL, Team};
 use super::{READ_INTERVAL, Run};
 use crate::executor::sigterm;
 use crate::executor::trial::Position;
-use crate::machine::process::tree::{self, descendants, kill_descendants};
-use crate::protocol::leftovers::kill_leftovers;
+use crate::machine::process::tree;
+use crate::protocol::frames::ExecutorOrder;
 
 pub(super) use self::stop::Saves;
 
@@ -58,9 +58,9 @@ impl Run<'_> {
             self.wait_for_children(stop, &status, &mut writing);
         }
         let _storing = self.trial.outbox.storing();
-        kill_descendants();
-        if self.is_detached {
-            kill_leftovers(&self.trial.begin.spool);
+        self.started.child.kill_rest();
+        if self.started.child.is_stopped() {
+            stop.get_or_insert_with(|| Stop::new(true, Instant::now()));
         }
         let lines = self.started.child.finish_log();
         self.store_the_rest(&status, stop.as_ref());
@@ -117,7 +117,11 @@ impl Run<'_> {
     /// Returns when the program has ended, with the order to stop if it had one.
     fn follow(&mut self, writing: &mut Writing) -> Option<Stop> {
         let mut stop: Option<Stop> = None;
-        while !self.started.child.has_ended() {
+        while !self.started.child.has_ended(self.trial) {
+            // A program that saves and exits must not count as complete.
+            if self.started.child.is_stopped() {
+                self.trial.inbox.push(ExecutorOrder::End { save: true });
+            }
             self.read_metrics(false);
             self.save_watched(None);
             let requested = self.trial.requested_end();
@@ -198,8 +202,13 @@ impl Run<'_> {
             is_pending,
             save_delay: self.saves.delay,
             follows_first: self.started.team.as_ref().is_some_and(Team::follows_first),
-            has_outside_signal: sigterm::is_received(),
+            has_outside_signal: self.has_outside_signal(),
         }
+    }
+
+    /// Whether the program has probably had SIGTERM together with this process. A container is not in the worker's control group.
+    fn has_outside_signal(&self) -> bool {
+        sigterm::is_received() && !self.is_detached
     }
 
     /// Must be called when the program gets SIGTERM, from here or from outside.
@@ -219,11 +228,11 @@ impl Run<'_> {
         status: &io::Result<ExitStatus>,
         writing: &mut Writing,
     ) {
-        if stop.may_signal(Instant::now(), sigterm::is_received()) {
-            tree::signal_children(Signal::SIGTERM);
+        if stop.may_signal(Instant::now(), self.has_outside_signal()) {
+            tree::signal_topmost(&self.started.child.rest(), Signal::SIGTERM);
         }
         let is_by_signal = status.as_ref().is_ok_and(|status| status.code().is_none());
-        while !descendants(std::process::id()).is_empty() {
+        while !self.started.child.rest().is_empty() {
             let may_save = stop.save && is_by_signal && self.trial.requested_end() != Some(false);
             if stop.expire(&self.facts(stop, writing), may_save) {
                 return;

@@ -36,7 +36,6 @@ use crate::machine::clock;
 use crate::machine::process::tree::kill_descendants;
 use crate::protocol::ends::before_uploads;
 use crate::protocol::frames::LocalProgram;
-use crate::protocol::runtime::Runtime;
 use crate::protocol::secrets::redact;
 use crate::protocol::spool::note_checkpoint;
 
@@ -58,7 +57,8 @@ pub(super) fn run(
     // If the agent ends, the signal would only kill this process. Without the signal, this process notices the closed pipe and kills the
     // program, too.
     let _ = set_pdeathsig(None);
-    let _ = set_child_subreaper(true);
+    // Podman's monitor must not become a descendant: if it is killed, nobody removes the container.
+    let _ = set_child_subreaper(!local.is_detached());
     Preloader::select(preloader, trial, program, local);
     let run = Run::start(trial, program, sweep, local, preloader.as_mut());
     let end = run.map_or_else(|end| end, Run::wait);
@@ -91,7 +91,7 @@ struct Run<'a> {
     trial: &'a Trial<'a>,
     program: &'a Program,
     started: Started,
-    /// Whether Docker or Podman has started the program, so that its processes may not be descendants of this one.
+    /// Whether Docker or Podman has started the program, so that its processes are not descendants of this one.
     is_detached: bool,
     checks: Checks,
     /// Number of invalid lines so far.
@@ -128,7 +128,7 @@ impl<'a> Run<'a> {
             program,
             checks: Checks::new(trial, sweep),
             started,
-            is_detached: local.runtime.is_some_and(Runtime::is_detached),
+            is_detached: local.is_detached(),
             problems: 0,
             reported: Reported::default(),
             position: from.map(ReportedPosition::after).unwrap_or_default(),
@@ -149,7 +149,8 @@ impl<'a> Run<'a> {
         kernel_oom: bool,
         output: &[String],
     ) -> AttemptEnd {
-        let mut end = decide_end(status, kernel_oom, output);
+        let end = decide_end(status, kernel_oom, output);
+        let mut end = self.started.child.explain(end, output);
         if let AttemptEnd::Failed { detail, .. } = &mut end {
             if let Some(error) = group::recorded_error(&self.started.folder.error) {
                 *detail = redact(&error, &self.started.secrets);

@@ -12,11 +12,9 @@ pub(super) mod preloader;
 mod torchrun;
 mod variables;
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
@@ -26,10 +24,10 @@ use nix::sys::signal::Signal;
 use self::affinity::Cores;
 use self::arguments::command_of;
 use self::child::{Child, decide_end};
-use self::container::{Container, ImageSource, Images, named_paths};
+use self::container::Launcher;
 use self::environment::Environment;
 use self::preloader::Preloader;
-use self::variables::{Variables, is_of_network};
+use self::variables::Variables;
 use super::folder::{Folder, Origin};
 use super::report::printed::Printed;
 use super::report::sources::{Sources, first_printed_epoch};
@@ -44,12 +42,10 @@ use crate::executor::trial::Trial;
 use crate::machine::ports::PortClaim;
 use crate::machine::process::tree::kill_descendants;
 use crate::machine::process::worker_variables;
-use crate::protocol::frames::{ExecutorMessage, LocalProgram};
+use crate::protocol::frames::LocalProgram;
 use crate::protocol::launch::SAME_BINARY;
 use crate::protocol::leftovers::METRICS;
-use crate::protocol::runtime::Runtime;
 use crate::protocol::secrets::secrets_of;
-use crate::protocol::spool::python_dir;
 
 /// Environment variable with the address for MLflow's client.
 const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
@@ -143,13 +139,13 @@ pub(super) fn start(
     let sources = Sources::prepare(trial, program, sweep, &launch.folder, variables);
     launch.warn_of_overwritten();
     let cores = Cores::claim(local.threads, trial.spec.resources.gpu > 0.0);
-    let mut command = match &image {
-        Some((runtime, image)) => launch.container(*runtime, image, &cores)?.command(command),
-        None => launch.command(command),
+    let (mut command, launcher) = match &image {
+        Some(image) => launch.in_container(image, command, &cores)?,
+        None => (launch.command(command), None),
     };
     command.current_dir(&launch.folder.work);
     cores.restrict(&mut command);
-    let child = launch.spawn(command, preloader, &cores)?;
+    let child = launch.spawn(command, launcher, preloader, &cores)?;
     Ok(Started {
         folder: launch.folder,
         variables: launch.variables,
@@ -219,8 +215,8 @@ impl<'a> Launch<'a> {
 
     fn warn_of_overwritten(&self) {
         let mut given = self.variables.clone();
-        if self.local.runtime == Some(Runtime::Apptainer) {
-            given.0.remove("HOME"); // it only takes its own option for that
+        if self.local.engine.is_some() && !self.local.is_detached() {
+            given.0.remove("HOME"); // Apptainer only takes its own option for that
         }
         if let Some(text) = given.overwritten(&self.named)
             && self.trial.is_reporter()
@@ -252,7 +248,7 @@ impl<'a> Launch<'a> {
         if program.checkpoint_files.is_empty() {
             return Ok((None, team(None).transpose()?));
         }
-        let is_detached = self.local.runtime.is_some_and(Runtime::is_detached);
+        let is_detached = self.local.is_detached();
         if !trial.is_reporter() {
             let service = watch::serve(
                 trial,
@@ -288,101 +284,6 @@ impl<'a> Launch<'a> {
         Ok((Some(watched), team))
     }
 
-    /// Gets the image and reports its digest. Returns the runtime, and what that calls the image.
-    fn image(&self, name: &str) -> Result<(Runtime, String), AttemptEnd> {
-        let (trial, local) = (self.trial, self.local);
-        let runtime = local.runtime.ok_or_else(|| {
-            let text = "image needs apptainer, podman or docker, and this worker has none of them in its PATH";
-            failed(Failure::Unusable, text)
-        })?;
-        let label = &trial.begin.order.label;
-        let source = match (self.program.local_image(), &local.image) {
-            (None, _) => ImageSource::Registry {
-                name,
-                sweep: label.rsplit_once('/').map_or(label, |(sweep, _)| sweep),
-            },
-            (Some(path), uploaded) => ImageSource::File {
-                path: uploaded
-                    .as_ref()
-                    .map_or_else(|| self.folder.work.join(path), |file| file.path.clone()),
-                is_sif: !path.ends_with(".tar"),
-                digest: uploaded.as_ref().map(|file| file.blob.digest),
-            },
-        };
-        // The download of a large image prints nothing for a long time.
-        let progress = trial.outbox.progress_reporter();
-        let images = Images {
-            runtime,
-            folder: local.worker_dir.join("images"),
-            run: &|command| run_to_end(trial, command, &self.secrets, &progress),
-            wait: &|| {
-                progress();
-                trial.inbox.wait_end(READ_INTERVAL).is_none()
-            },
-        };
-        let pinned = self.program.image_digest.as_deref();
-        let found = images.ensure(&source, pinned);
-        let (image, digest) = found.map_err(|e| self.failed_step(&format!("image {name}"), &e))?;
-        eprintln!("image: {name}, {digest}");
-        if pinned.is_none() {
-            trial
-                .outbox
-                .send(&ExecutorMessage::ImageResolved { digest });
-        }
-        Ok((runtime, image))
-    }
-
-    fn container<'b>(
-        &'b self,
-        runtime: Runtime,
-        image: &'b str,
-        cores: &Cores,
-    ) -> Result<Container<'b>, AttemptEnd> {
-        let Launch {
-            trial,
-            program,
-            local,
-            folder,
-            ..
-        } = self;
-        let owner = fs::create_dir(&folder.home).and_then(|()| fs::metadata(&folder.home));
-        let owner = owner.map_err(io_failed("make a home folder"))?;
-        let named = program.env.keys().chain(&program.env_names);
-        let named = named_paths(named.filter_map(|name| self.variables.0.get(name)));
-        let python = python_dir(&local.worker_dir);
-        // The files in `BONFIRE_DATA` are links.
-        let cache = local.data.first().and_then(|file| file.path.parent());
-        // Such as the file in `NCCL_TOPO_FILE`.
-        let of_network = self
-            .variables
-            .0
-            .iter()
-            .filter(|(name, _)| is_of_network(name));
-        let of_network = named_paths(of_network.map(|(_, value)| value));
-        let mut mounts: BTreeMap<PathBuf, bool> =
-            of_network.into_iter().map(|path| (path, false)).collect();
-        mounts.extend(named.into_iter().map(|path| (path, true)));
-        mounts.extend([(trial.begin.spool.clone(), true), (python.clone(), false)]);
-        mounts.extend(folder.work.parent().map(|trial| (trial.to_owned(), true)));
-        mounts.extend(cache.map(|cache| (cache.to_owned(), false)));
-        mounts.extend(local.data_folder.clone().map(|folder| (folder, false)));
-        Ok(Container {
-            runtime,
-            image,
-            variables: &self.variables.0,
-            secrets: &program.secrets,
-            mounts: mounts.into_iter().collect(),
-            work: &folder.work,
-            home: &folder.home,
-            python,
-            gpu: local.gpus.first().map(String::as_str),
-            cores: cores.numbers(),
-            memory_bytes_max: trial.spec.resources.memory,
-            user: (owner.uid(), owner.gid()),
-            options: runtime.options_for_nccl(!local.gpus.is_empty()),
-        })
-    }
-
     fn command(&self, arguments: &[String]) -> Command {
         let mut executable = arguments.first().cloned().unwrap_or_default();
         // Uses the binary of the worker, wherever it is installed. Its path is not valid any more after an upgrade.
@@ -399,6 +300,7 @@ impl<'a> Launch<'a> {
     fn spawn(
         &self,
         command: Command,
+        launcher: Option<Launcher>,
         preloader: Option<&mut Preloader>,
         cores: &Cores,
     ) -> Result<Child, AttemptEnd> {
@@ -432,9 +334,9 @@ impl<'a> Launch<'a> {
                         &output,
                     )
                 };
-                Child::start_with(fork, trial, secrets, on_line)
+                Child::start_with(fork, None, trial, secrets, on_line)
             }
-            None => Child::start(command, trial, secrets, on_line),
+            None => Child::start(command, launcher, trial, secrets, on_line),
         };
         started.map_err(|e| match trial.requested_end() {
             Some(save) => AttemptEnd::on_order(save),
@@ -458,9 +360,9 @@ fn run_to_end(
     secrets: &[String],
     on_wait: impl Fn(),
 ) -> Result<(), String> {
-    let child = Child::start(command, trial, secrets.to_vec(), |_| {});
+    let child = Child::start(command, None, trial, secrets.to_vec(), |_| {});
     let mut child = child.map_err(|e| e.to_string())?;
-    while !child.has_ended() {
+    while !child.has_ended(trial) {
         if trial.requested_end().is_some() {
             child.signal(Signal::SIGKILL);
         }

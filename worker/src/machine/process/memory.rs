@@ -1,6 +1,5 @@
 //! Memory use of processes.
 
-use super::tree::descendants;
 use crate::machine::cgroup;
 
 /// An executor may keep this much memory between trials, so that small trials start faster.
@@ -27,10 +26,9 @@ fn kib(text: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// Memory of all descendants of a process in bytes. Shared memory is counted for each process, unless the sum is above `limit`: then it is
+/// Memory of several processes in bytes. Shared memory is counted for each process, unless the sum is above `limit`: then it is
 /// counted once, which takes longer.
-pub fn used_by_descendants(pid: u32, limit: u64) -> u64 {
-    let processes = descendants(pid);
+pub fn used_together(processes: &[u32], limit: u64) -> u64 {
     let sum: u64 = processes.iter().filter_map(|pid| used(*pid)).sum();
     if sum <= limit {
         return sum;

@@ -49,19 +49,23 @@ pub fn descendants(pid: u32) -> Vec<u32> {
     found
 }
 
-/// Whether this process has started another one, directly or not.
-pub fn is_descendant(pid: u32) -> bool {
-    let parent = |pid: &u32| -> Option<u32> {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let line = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
-        line.trim().parse().ok()
-    };
-    std::iter::successors(parent(&pid), parent).any(|pid| pid == std::process::id())
+fn parent(pid: u32) -> Option<u32> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+    line.trim().parse().ok()
 }
 
-/// Sends a signal to all direct children of this process.
-pub fn signal_children(signal: Signal) {
-    for pid in children(std::process::id()) {
+/// Whether this process has started another one, directly or not.
+pub fn is_descendant(pid: u32) -> bool {
+    std::iter::successors(parent(pid), |pid| parent(*pid)).any(|pid| pid == std::process::id())
+}
+
+/// Sends a signal to those of the processes whose parents are not among them.
+pub fn signal_topmost(pids: &[u32], signal: Signal) {
+    let is_topmost = |pid: &u32| parent(*pid).is_some_and(|parent| !pids.contains(&parent));
+    // Chosen first, because the children of one that ends get another parent.
+    let topmost: Vec<u32> = pids.iter().copied().filter(is_topmost).collect();
+    for pid in topmost {
         send(pid, signal);
     }
 }

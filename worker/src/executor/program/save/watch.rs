@@ -32,7 +32,7 @@ use crate::executor::program::folder::{Folder, Origin};
 use crate::executor::program::team::Handle;
 use crate::executor::trial::Trial;
 use crate::machine::process::tree::descendants;
-use crate::protocol::leftovers::marked;
+use crate::protocol::container;
 use crate::protocol::spool::{RIVAL, note_checkpoint};
 
 pub use self::evaluations::{Doubt, Evaluation, Place};
@@ -208,7 +208,7 @@ impl Watcher {
 /// Those of the program on this member.
 fn processes(spool: &Path, is_detached: bool) -> Vec<u32> {
     match is_detached {
-        true => marked(spool),
+        true => container::processes(spool),
         false => descendants(std::process::id()),
     }
 }

@@ -12,11 +12,12 @@ use nix::sys::signal::Signal;
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
+use super::container::{Launcher, Running};
 use crate::executor::program::report::exception::reason_line;
 use crate::executor::program::report::log::Log;
 use crate::executor::trial::Trial;
 use crate::machine::process::memory::{has_new_oom_kill, kernel_oom_kills};
-use crate::machine::process::tree;
+use crate::machine::process::tree::{self, descendants, kill_descendants};
 use crate::machine::slurm::SlurmJob;
 use crate::protocol::ends::LAST_LINES;
 
@@ -29,6 +30,8 @@ pub struct Child {
     has_ended: Arc<AtomicBool>,
     /// The result of [`kernel_oom_kills`] at the start of the command.
     earlier_oom_kills: Option<u64>,
+    /// Set if the command is that of an engine. The methods are then about the program in its container.
+    container: Option<Running>,
 }
 
 impl Child {
@@ -38,6 +41,7 @@ impl Child {
     /// The command cannot be started.
     pub fn start(
         mut command: Command,
+        launcher: Option<Launcher>,
         trial: &Trial<'_>,
         secrets: Vec<String>,
         on_line: impl FnMut(&str) + Send + 'static,
@@ -51,17 +55,19 @@ impl Child {
                 .stderr(output);
             Ok(command.spawn()?.id())
         };
-        Child::start_with(spawn, trial, secrets, on_line)
+        Child::start_with(spawn, launcher, trial, secrets, on_line)
     }
 
     /// Like [`Child::start`]. `spawn` starts a child of this process that writes to the pipe, returns its id, and keeps no copy of the pipe.
     pub fn start_with(
         spawn: impl FnOnce(PipeWriter) -> io::Result<u32>,
+        launcher: Option<Launcher>,
         trial: &Trial<'_>,
         secrets: Vec<String>,
         on_line: impl FnMut(&str) + Send + 'static,
     ) -> io::Result<Child> {
-        let (reader, writer) = io::pipe()?;
+        let (container, pipe) = launcher.unzip();
+        let (reader, writer) = pipe.map_or_else(io::pipe, Ok)?;
         let earlier_oom_kills = kernel_oom_kills();
         // All output counts as progress.
         let log = Log::start(reader, secrets, trial.outbox.progress_reporter(), on_line)?;
@@ -82,27 +88,72 @@ impl Child {
             log: Some(log),
             has_ended,
             earlier_oom_kills,
+            container,
         })
     }
 
-    pub fn has_ended(&self) -> bool {
-        self.has_ended.load(Ordering::Acquire)
+    /// Also reads what has happened in a container.
+    pub fn has_ended(&mut self, trial: &Trial<'_>) -> bool {
+        // First, so that the notes are complete if it has.
+        let has_ended = self.has_ended.load(Ordering::Acquire);
+        let Some(container) = &mut self.container else {
+            return has_ended;
+        };
+        container.look(trial.outbox);
+        has_ended || container.has_ended()
     }
 
-    pub fn signal(&self, signal: Signal) {
-        if !self.has_ended() {
-            tree::send(self.pid, signal);
+    /// Whether somebody else has told its container to stop.
+    pub fn is_stopped(&self) -> bool {
+        self.container.as_ref().is_some_and(Running::is_stopped)
+    }
+
+    pub fn signal(&mut self, signal: Signal) {
+        match &mut self.container {
+            Some(container) => container.signal(signal),
+            None if self.has_ended.load(Ordering::Acquire) => {}
+            None => tree::send(self.pid, signal),
         }
     }
 
     /// Waits for `time`, until the command ends, or until the attempt must end. `is_ending`: the caller already knows that it must.
     pub fn wait(&self, trial: &Trial<'_>, time: Duration, is_ending: bool) {
-        trial.inbox.wait_until(time, is_ending, || self.has_ended());
+        let has_ended = || self.has_ended.load(Ordering::Acquire);
+        trial.inbox.wait_until(time, is_ending, has_ended);
     }
 
     /// The exit status, and whether the kernel has killed a process for lack of memory while the command was running.
     pub fn status(&mut self) -> (io::Result<ExitStatus>, bool) {
-        (wait_for(self.pid), has_new_oom_kill(self.earlier_oom_kills))
+        let (status, kernel_oom) = match self.container.as_ref().map(Running::status) {
+            Some((status, kernel_oom)) => (Ok(status), kernel_oom),
+            None => (wait_for(self.pid), None),
+        };
+        let of_worker = || has_new_oom_kill(self.earlier_oom_kills);
+        (status, kernel_oom.unwrap_or_else(of_worker))
+    }
+
+    /// The processes that the command has left.
+    pub fn rest(&self) -> Vec<u32> {
+        match &self.container {
+            Some(container) => container.processes(),
+            None => descendants(std::process::id()),
+        }
+    }
+
+    /// Kills them, and removes the container.
+    pub fn kill_rest(&mut self) {
+        if let Some(container) = &mut self.container {
+            container.remove(|| self.has_ended.load(Ordering::Acquire));
+        }
+        kill_descendants();
+    }
+
+    /// Corrects the result of [`decide_end`] by what is known about a container.
+    pub fn explain(&self, end: AttemptEnd, output: &[String]) -> AttemptEnd {
+        match &self.container {
+            Some(container) => container.explain(end, output),
+            None => end,
+        }
     }
 
     /// Waits for the end of the output, and returns the last lines.

@@ -1,28 +1,31 @@
 //! The command that runs a program in a container.
 //!
-//! The container shares the network and the process ids of the machine, and has the attempt's folders at the same paths. So addresses,
-//! signals and paths work as without it.
+//! The container shares the network and the process ids of the worker, and has the attempt's folders at the same paths. So addresses
+//! and paths work as without it. With Docker and Podman, a launcher does for a trial what its parent would do (`running.rs`).
 
 mod image;
+mod paths;
+mod running;
 mod serving;
+mod trial;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use self::image::Image;
 use crate::machine::locked_memory;
+use crate::protocol::container::{Owner, launcher_folder};
 use crate::protocol::leftovers::METRICS;
-use crate::protocol::runtime::Runtime;
+use crate::protocol::runtime::{Engine, Runtime};
 
-pub use image::{ImageSource, Images};
+pub use self::running::Running;
+pub use self::trial::Launcher;
 
-/// Adds its first argument to the `PYTHONPATH` of the image, and runs the others.
-const LAUNCHER: &str = r#"export PYTHONPATH="${PYTHONPATH:+$PYTHONPATH:}$1"; shift; exec "$@""#;
-/// Folders that an image has itself. Paths in them are not mounted.
-const SYSTEM_FOLDERS: [&str; 12] = [
-    "/bin", "/dev", "/etc", "/lib", "/lib64", "/opt", "/proc", "/run", "/sbin", "/sys", "/usr",
-    "/var",
-];
+const LAUNCHER: &str = include_str!("container/launcher.sh");
+const START: &str = include_str!("container/start.sh");
+/// The seconds that `docker stop` gives a trial to save.
+const STOP_SECONDS: u32 = 120;
 const INFINIBAND: &str = "/dev/infiniband";
 /// Variables with these prefixes would also change what Docker and Podman do themselves.
 const READ_BY_RUNTIME: [&str; 7] = [
@@ -36,89 +39,71 @@ const READ_BY_RUNTIME: [&str; 7] = [
 ];
 
 /// What a program gets in its container.
-pub struct Container<'a> {
-    pub runtime: Runtime,
-    /// What the runtime calls the image.
-    pub image: &'a str,
-    pub variables: &'a BTreeMap<String, String>,
+struct Container<'a> {
+    engine: &'a Engine,
+    image: &'a Image,
+    variables: &'a BTreeMap<String, String>,
     /// Names of the variables whose values must not be in the arguments of a command.
-    pub secrets: &'a [String],
+    secrets: &'a [String],
     /// Files and folders of the machine, and whether the program may change them.
-    pub mounts: Vec<(PathBuf, bool)>,
-    pub work: &'a Path,
-    pub home: &'a Path,
+    mounts: Vec<(PathBuf, bool)>,
+    work: &'a Path,
+    home: &'a Path,
     /// The folder with the Python module.
-    pub python: PathBuf,
+    python: PathBuf,
     /// The first of its GPUs, such as `cuda:0`. The variables select among the GPUs of this kind.
-    pub gpu: Option<&'a str>,
+    gpu: Option<&'a str>,
     /// Empty: all.
-    pub cores: Vec<usize>,
-    pub memory_bytes_max: Option<u64>,
+    cores: Vec<usize>,
+    memory_bytes_max: Option<u64>,
     /// The ids of the worker's user and group.
-    pub user: (u32, u32),
+    user: (u32, u32),
     /// Further options for Docker and Podman.
-    pub options: Vec<String>,
+    options: Vec<String>,
 }
 
-impl Runtime {
-    /// The runtime gets the worker's environment, which has its settings and the passwords of registries.
-    fn command(self) -> Command {
-        Command::new(self.program())
+/// The options with which a container of Docker or Podman may lock memory and use InfiniBand. Apptainer needs none.
+fn options_for_nccl(engine: &Engine, has_gpu: bool) -> Vec<String> {
+    // Only a daemon of root can allow more than the worker has. Other runtimes would refuse to start the container.
+    let may_raise = engine.has_daemon && !engine.is_rootless && locked_memory::may_root_raise();
+    let limit = locked_memory::bytes_max().filter(|_| !may_raise);
+    let limit = limit.map_or("-1".to_owned(), |bytes| bytes.to_string());
+    let mut options = vec![format!("--ulimit=memlock={limit}:{limit}")];
+    if has_gpu && Path::new(INFINIBAND).exists() {
+        options.push(format!("--device={INFINIBAND}"));
     }
-
-    /// The options with which a container of Docker or Podman may lock memory and use InfiniBand. Apptainer needs none.
-    pub(super) fn options_for_nccl(self, has_gpu: bool) -> Vec<String> {
-        let variable = |name: &str| std::env::var(name).unwrap_or_default();
-        let own_socket = format!("{}/docker.sock", variable("XDG_RUNTIME_DIR"));
-        let is_rootless =
-            variable("DOCKER_HOST").contains("/run/user/") || Path::new(&own_socket).exists();
-        // In a user namespace, as in an unprivileged LXC container, not even root may raise a limit.
-        let users = std::fs::read_to_string("/proc/self/uid_map");
-        let is_in_namespace = users.is_ok_and(|map| !map.contains(&u32::MAX.to_string()));
-        // Only a daemon of root can allow more than the worker has. Other runtimes would refuse to start the container.
-        let has_daemon = self == Runtime::Docker && !is_rootless && !is_in_namespace;
-        let limit = locked_memory::bytes_max().filter(|_| !has_daemon);
-        let limit = limit.map_or("-1".to_owned(), |bytes| bytes.to_string());
-        let mut options = vec![format!("--ulimit=memlock={limit}:{limit}")];
-        if has_gpu && Path::new(INFINIBAND).exists() {
-            options.push(format!("--device={INFINIBAND}"));
-        }
-        options
-    }
+    options
 }
 
-/// The files and folders of this machine that the values of variables name.
-pub fn named_paths<'a>(values: impl Iterator<Item = &'a String>) -> Vec<PathBuf> {
-    let is_mounted = |path: &PathBuf| {
-        let is_of_system = SYSTEM_FOLDERS.iter().any(|folder| path.starts_with(folder));
-        path.is_absolute() && path.parent().is_some() && !is_of_system && path.exists()
-    };
-    let mut paths: Vec<PathBuf> = values.map(PathBuf::from).filter(is_mounted).collect();
-    paths.sort();
-    paths.dedup();
-    paths
+/// A script without its comments, which `ps` would show.
+fn shortened(script: &str) -> String {
+    let lines = script.lines().map(str::trim_start);
+    let lines: Vec<&str> = lines.filter(|line| !line.starts_with('#')).collect();
+    lines.join("\n")
 }
 
 impl Container<'_> {
-    pub fn command(&self, program: &[String]) -> Command {
-        self.build(program, false)
-    }
-
-    /// - `has_input`: whether the program reads its standard input.
-    fn build(&self, program: &[String], has_input: bool) -> Command {
-        let mut command = self.runtime.command();
-        // If the executor is killed, the runtime's own processes are found by this variable, too.
-        command.envs(self.variables.get_key_value(METRICS));
-        match self.runtime {
+    /// - `spool`: the folder of the attempt. Without one, the program is no trial, and reads its standard input.
+    fn command(&self, program: &[String], spool: Option<&Path>) -> Command {
+        let mut command = self.engine.runtime.command();
+        match self.engine.runtime {
             Runtime::Apptainer => self.add_for_apptainer(&mut command),
-            Runtime::Podman | Runtime::Docker => self.add_for_docker(&mut command, has_input),
+            Runtime::Podman | Runtime::Docker => self.add_for_docker(&mut command, spool),
         }
-        command.args(["-c", LAUNCHER, "sh"]).arg(&self.python);
+        command
+            .args(["-c", &shortened(START), "sh"])
+            .arg(&self.python);
+        match self.variables.contains_key("HOME") {
+            true => command.args(["", ""]),
+            false => command.args([&self.image.home, &self.image.user]),
+        };
         command.args(program);
         command
     }
 
     fn add_for_apptainer(&self, command: &mut Command) {
+        // If the executor is killed, Apptainer's own processes are found by this variable, too.
+        command.envs(self.variables.get_key_value(METRICS));
         command.args(["--silent", "exec", "--cleanenv", "--no-eval"]);
         if self.user.0 == 0 {
             // Otherwise root needs all capabilities, which it lacks inside another container. For other users, Apptainer decides.
@@ -134,39 +119,53 @@ impl Container<'_> {
         for (name, value) in self.variables {
             command.env(format!("APPTAINERENV_{name}"), value);
         }
-        command.args([self.image, "/bin/sh"]);
+        command.args(&self.engine.options);
+        command.args([&self.image.name, "/bin/sh"]);
     }
 
-    fn add_for_docker(&self, command: &mut Command, has_input: bool) {
-        let is_docker = self.runtime == Runtime::Docker;
-        command.args(["run", "--rm", "--network=host", "--ipc=host", "--pid=host"]);
-        command.args(has_input.then_some("--interactive"));
+    fn add_for_docker(&self, command: &mut Command, spool: Option<&Path>) {
+        let engine = self.engine;
+        // A check of the image would run beside the program, and count as a part of it.
+        command.args(["run", "--rm", "--no-healthcheck"]);
+        let around = engine.around.as_ref();
+        let sharing = around.filter(|own| own.shares_ipc);
+        for (kind, own) in [("network", around), ("ipc", sharing), ("pid", around)] {
+            let place = own.map_or("host".to_owned(), |own| format!("container:{}", own.id));
+            command.arg(format!("--{kind}={place}"));
+        }
+        match spool {
+            Some(spool) => {
+                let owner = Owner::of(spool.parent().unwrap_or(spool));
+                command.arg(format!("--name={}", owner.name(spool)));
+                command.arg(format!("--label={}", owner.label()));
+                command.arg(format!("--stop-timeout={STOP_SECONDS}"));
+                command.arg("--stop-signal=SIGWINCH")
+            }
+            None => command.arg("--interactive"),
+        };
         // Otherwise SELinux would deny access to the mounted folders.
         command.arg("--security-opt=label=disable");
-        if is_docker {
-            // A daemon starts the container, so it inherits nothing from the executor. In Podman's, root is the worker's user.
-            command.arg(format!("--user={}:{}", self.user.0, self.user.1));
+        self.add_user(command);
+        if engine.has_daemon {
             command.args(
                 self.memory_bytes_max
                     .map(|bytes| format!("--memory={bytes}")),
             );
             let cores: Vec<String> = self.cores.iter().map(usize::to_string).collect();
-            command.args((!cores.is_empty()).then(|| format!("--cpuset-cpus={}", cores.join(","))));
+            // Users seldom have this controller.
+            let has_cores = !cores.is_empty() && !engine.is_rootless;
+            command.args(has_cores.then(|| format!("--cpuset-cpus={}", cores.join(","))));
         }
-        command.args::<&[&str], _>(match (self.gpu.map(is_amd), is_docker) {
+        command.args::<&[&str], _>(match (self.gpu.map(is_amd), engine.runtime) {
             (None, _) => &[],
-            (Some(false), true) => &["--gpus=all"],
-            (Some(false), false) => &["--device=nvidia.com/gpu=all"],
-            (Some(true), true) => &[
+            (Some(false), Runtime::Docker) => &["--gpus=all"],
+            (Some(false), _) => &["--device=nvidia.com/gpu=all"],
+            (Some(true), Runtime::Docker) => &[
                 "--device=/dev/kfd",
                 "--device=/dev/dri",
                 "--group-add=video",
             ],
-            (Some(true), false) => &[
-                "--device=/dev/kfd",
-                "--device=/dev/dri",
-                "--group-add=keep-groups",
-            ],
+            (Some(true), _) => &["--device=/dev/kfd", "--device=/dev/dri"],
         });
         command.args(&self.options);
         self.add_mounts(command);
@@ -180,19 +179,52 @@ impl Container<'_> {
                 false => command.arg(format!("--env={name}")).env(name, value),
             };
         }
-        command.args(["--entrypoint=/bin/sh", self.image]);
+        command.args(&engine.options);
+        command.args(["--entrypoint=/bin/sh", &self.image.name]);
+        if let Some(spool) = spool {
+            command.args(["-c", &shortened(LAUNCHER), "sh"]);
+            command.arg(launcher_folder(spool)).arg("/bin/sh");
+        }
+    }
+
+    /// The program runs as the worker's user, with all its groups.
+    fn add_user(&self, command: &mut Command) {
+        let engine = self.engine;
+        if engine.is_rootless {
+            command.arg("--user=0:0");
+            // The groups have no ids in such a container. It can only inherit them.
+            command.args((!engine.has_daemon).then_some("--group-add=keep-groups"));
+            return;
+        }
+        let (user, group) = self.user;
+        command.arg(format!("--user={user}:{group}"));
+        command.args(own_groups().iter().map(|id| format!("--group-add={id}")));
+        // The image has no name for this id. Python's `getpass`, and with it PyTorch, then needs the variable.
+        if user != 0 && !self.variables.contains_key("USER") {
+            command.arg("--env=USER=bonfire");
+        }
     }
 
     /// All three runtimes read the option as a row of CSV.
     fn add_mounts(&self, command: &mut Command) {
         for (path, is_writable) in &self.mounts {
-            let path = path.display().to_string().replace('"', "\"\"");
+            let source = self.engine.source_of(path).unwrap_or_else(|| path.clone());
+            let quoted = |path: &Path| path.display().to_string().replace('"', "\"\"");
+            let (source, path) = (quoted(&source), quoted(path));
             let access = if *is_writable { "" } else { ",ro" };
             command.arg(format!(
-                "--mount=type=bind,\"source={path}\",\"destination={path}\"{access}"
+                "--mount=type=bind,\"source={source}\",\"destination={path}\"{access}"
             ));
         }
     }
+}
+
+/// The further groups of this process.
+fn own_groups() -> Vec<String> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix("Groups:"));
+    let ids = line.unwrap_or_default().split_whitespace();
+    ids.map(str::to_owned).collect()
 }
 
 fn is_amd(gpu: &str) -> bool {
@@ -208,8 +240,15 @@ mod tests {
     fn check(runtime: Runtime, gpu: &str, arguments: &str, variables: &str) {
         let pairs = [("KEY", "hunter2"), ("PATH", "/app")];
         let container = Container {
-            runtime,
-            image: "IMAGE",
+            engine: &Engine {
+                options: vec!["--own".to_owned()],
+                ..Engine::plain(runtime)
+            },
+            image: &Image {
+                name: "IMAGE".to_owned(),
+                user: "app".to_owned(),
+                ..Image::default()
+            },
             variables: &pairs
                 .map(|(name, value)| (name.into(), value.into()))
                 .into(),
@@ -224,15 +263,19 @@ mod tests {
             user: (1_000, 100),
             options: Vec::new(),
         };
-        let command = container.command(&["train".to_owned(), "a b".to_owned()]);
+        let command = container.command(&["train".to_owned(), "a b".to_owned()], None);
         let found: Vec<&str> = command.get_args().map(|a| a.to_str().unwrap()).collect();
-        let (found, rest) = found.split_at(found.len() - 6);
-        assert_eq!(rest, ["-c", LAUNCHER, "sh", "/py", "train", "a b"]);
+        let (found, rest) = found.split_at(found.len() - 8);
+        let start = shortened(START);
+        assert_eq!(rest, ["-c", &start, "sh", "/py", "", "app", "train", "a b"]);
+        let groups = own_groups().into_iter();
+        let groups: Vec<String> = groups.map(|id| format!(" --group-add={id}")).collect();
+        let arguments = arguments.replace(" GROUPS", &groups.concat());
         let mounts = r#"--mount=type=bind,"source=/s","destination=/s" --mount=type=bind,"source=/a,""b","destination=/a,""b",ro"#;
         assert_eq!(found.join(" "), arguments.replace("MOUNTS", mounts));
         let found = command.get_envs();
-        let found =
-            found.map(|(name, value)| format!("{}={}", name.display(), value.unwrap().display()));
+        let found = found
+            .filter_map(|(name, value)| Some(format!("{}={}", name.display(), value?.display())));
         assert_eq!(found.collect::<Vec<_>>().join(" "), variables);
     }
 
@@ -241,14 +284,12 @@ mod tests {
         check(
             Runtime::Apptainer,
             "rocm:0",
-            "--silent exec --cleanenv --no-eval --rocm MOUNTS --home /s/home --pwd /s/work IMAGE /bin/sh",
+            "--silent exec --cleanenv --no-eval --rocm MOUNTS --home /s/home --pwd /s/work --own IMAGE /bin/sh",
             "APPTAINERENV_KEY=hunter2 APPTAINERENV_PATH=/app",
         );
-        let start = "run --rm --network=host --ipc=host --pid=host --security-opt=label=disable";
-        let end = "MOUNTS --workdir /s/work --env=HOME=/s/home --env=KEY --env=PATH=/app --entrypoint=/bin/sh IMAGE";
-        let docker = format!(
-            "{start} --user=1000:100 --memory=1073741824 --cpuset-cpus=2,3 --gpus=all {end}"
-        );
+        let start = "run --rm --no-healthcheck --network=host --ipc=host --pid=host --interactive --security-opt=label=disable --user=1000:100 GROUPS --env=USER=bonfire";
+        let end = "MOUNTS --workdir /s/work --env=HOME=/s/home --env=KEY --env=PATH=/app --own --entrypoint=/bin/sh IMAGE";
+        let docker = format!("{start} --memory=1073741824 --cpuset-cpus=2,3 --gpus=all {end}");
         check(Runtime::Docker, "cuda:0", &docker, "KEY=hunter2");
         let podman = format!("{start} --device=nvidia.com/gpu=all {end}");
         check(Runtime::Podman, "cuda:0", &podman, "KEY=hunter2");
@@ -260,14 +301,7 @@ mod tests {
         let kib = String::from_utf8(shell.unwrap().stdout).unwrap();
         let limit = kib.trim().parse::<i64>().map_or(-1, |kib| kib * 1_024);
         let expected = format!("--ulimit=memlock={limit}:{limit}");
-        assert_eq!(Runtime::Podman.options_for_nccl(false), [expected]);
-    }
-
-    #[test]
-    fn folders_of_the_system_are_not_mounted() {
-        let data = tempfile::tempdir_in("/tmp").unwrap();
-        let named = data.path().to_str().unwrap();
-        let values = [named, "/", "/usr/lib", "src", "/no/such/folder", named].map(str::to_owned);
-        assert_eq!(named_paths(values.iter()), [data.path()]);
+        let podman = Engine::plain(Runtime::Podman);
+        assert_eq!(options_for_nccl(&podman, false), [expected]);
     }
 }

@@ -1,10 +1,13 @@
 //! Downloads or converts an image for the runtime of this machine, and finds its digest. All slots of a worker share the result.
 
+mod archive;
+mod store;
+
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use bonfire_domain::Digest;
 use serde_json::Value;
@@ -27,14 +30,28 @@ pub enum ImageSource<'a> {
     },
 }
 
+/// An image that the runtime has.
+#[derive(Default)]
+pub struct Image {
+    /// What the runtime calls it.
+    pub name: String,
+    pub digest: String,
+    /// Its variable `HOME`, or empty.
+    pub home: String,
+    /// The name or id of its user; empty if the runtime does not tell.
+    pub user: String,
+}
+
 /// The images of a worker. Errors are messages for the user.
 pub struct Images<'a> {
     pub runtime: Runtime,
     pub folder: PathBuf,
     /// Runs a command, and writes its output to the trial's log.
     pub run: &'a dyn Fn(Command) -> Result<(), String>,
-    /// Waits a moment for another slot. Returns false if the attempt must end.
+    /// Waits a moment. Returns false if the attempt must end.
     pub wait: &'a dyn Fn() -> bool,
+    /// Tells the user that the image may not be the expected one.
+    pub warn: &'a dyn Fn(&str),
 }
 
 /// What was last found out about an image. Other slots wait while this exists.
@@ -64,8 +81,29 @@ impl Note {
 }
 
 impl Images<'_> {
-    /// Returns what the runtime calls the image, and its digest. `pinned`: the digest that it must have.
-    pub fn ensure(
+    /// `pinned`: the digest that the image must have.
+    pub fn ensure(&self, source: &ImageSource<'_>, pinned: Option<&str>) -> Result<Image, String> {
+        let (name, digest) = self.get(source, pinned)?;
+        let mut image = Image {
+            name,
+            digest,
+            ..Image::default()
+        };
+        if self.runtime.is_detached()
+            && let Some(found) = self.inspect(&image.name)?
+        {
+            let mut variables = found["Config"]["Env"].as_array().into_iter().flatten();
+            let home = variables.find_map(|it| it.as_str()?.strip_prefix("HOME="));
+            let user = found["Config"]["User"].as_str().unwrap_or_default();
+            let user = user.split(':').next().filter(|user| !user.is_empty());
+            home.unwrap_or_default().clone_into(&mut image.home);
+            user.unwrap_or("0").clone_into(&mut image.user);
+        }
+        Ok(image)
+    }
+
+    /// Returns what the runtime calls the image, and its digest.
+    fn get(
         &self,
         source: &ImageSource<'_>,
         pinned: Option<&str>,
@@ -75,7 +113,7 @@ impl Images<'_> {
                 let note = self.lock(name)?;
                 let digest = match pinned.or(name.split_once('@').map(|(_, digest)| digest)) {
                     Some(digest) => digest.to_owned(),
-                    None => note.answer(sweep, || self.pull(name, None))?,
+                    None => note.answer(sweep, || self.resolve(name))?,
                 };
                 Ok((self.with_digest(name, &digest)?, digest))
             }
@@ -93,7 +131,7 @@ impl Images<'_> {
                 if pinned.is_some_and(|pinned| pinned != digest) {
                     return Err("the file has changed since the first trial; restore it, or start a new sweep".to_owned());
                 }
-                Ok((self.load(path, *is_sif, &digest)?, digest))
+                Ok((self.of_file(path, *is_sif, &digest)?, digest))
             }
         }
     }
@@ -119,80 +157,58 @@ impl Images<'_> {
         self.folder.join(format!("{key}.{extension}"))
     }
 
-    /// Downloads an image and returns its digest, which is `known` if the name contains it.
-    fn pull(&self, name: &str, known: Option<&str>) -> Result<String, String> {
+    /// Downloads the image with a tag, and returns its digest.
+    fn resolve(&self, name: &str) -> Result<String, String> {
         eprintln!("downloading the image {name}");
-        if self.runtime == Runtime::Apptainer {
-            return self.build(name, &format!("docker://{name}"), None, known);
+        match self.runtime {
+            Runtime::Apptainer => self.build(name, &format!("docker://{name}"), None, None),
+            Runtime::Podman | Runtime::Docker => self.pull_tag(name),
         }
-        let mut pull = self.runtime.command();
-        pull.args(["pull", name]);
-        let pulled = (self.run)(pull);
-        // An image that was built on this machine is in no registry.
-        let found = self.inspect(name).map_err(|e| pulled.err().unwrap_or(e))?;
-        digest_of(name, &found)
-            .ok_or_else(|| format!("{} shows no digest for it", self.runtime.program()))
     }
 
     /// The image with this digest. It is downloaded if necessary.
     fn with_digest(&self, name: &str, digest: &str) -> Result<String, String> {
         let exact = format!("{}@{digest}", repository(name));
-        let find = || match self.runtime {
-            Runtime::Apptainer => self.converted(digest),
-            _ => [&*exact, digest]
-                .into_iter()
-                .find(|name| self.inspect(name).is_ok())
-                .map(str::to_owned),
+        let is_apptainer = self.runtime == Runtime::Apptainer;
+        let find = || -> Result<Option<String>, String> {
+            if is_apptainer {
+                return Ok(self.converted(digest));
+            }
+            for name in [&*exact, digest] {
+                if self.inspect(name)?.is_some() {
+                    return Ok(Some(name.to_owned()));
+                }
+            }
+            Ok(None)
         };
-        if let Some(found) = find() {
+        if let Some(found) = find()? {
             return Ok(found);
         }
-        self.pull(&exact, Some(digest))?;
-        find().ok_or_else(|| format!("{exact} is missing after its download"))
+        eprintln!("downloading the image {exact}");
+        match is_apptainer {
+            true => drop(self.build(&exact, &format!("docker://{exact}"), None, Some(digest))?),
+            false => self.pull(&exact)?,
+        }
+        find()?.ok_or_else(|| format!("{exact} is missing after its download"))
     }
 
     /// Makes a file usable for the runtime.
-    fn load(&self, path: &Path, is_sif: bool, digest: &str) -> Result<String, String> {
+    fn of_file(&self, path: &Path, is_sif: bool, digest: &str) -> Result<String, String> {
         match (self.runtime, is_sif) {
             (Runtime::Apptainer, true) => Ok(path.display().to_string()),
             (Runtime::Apptainer, false) => {
                 if self.converted(digest).is_none() {
-                    let format = archive_format(path).map_err(cannot("read it"))?;
-                    self.build(
-                        digest,
-                        &format!("{format}:image.tar"),
-                        Some(path),
-                        Some(digest),
-                    )?;
+                    self.build(digest, "image.tar", Some(path), Some(digest))?;
                 }
                 self.converted(digest)
                     .ok_or_else(|| "it is missing after its conversion".to_owned())
             }
-            (_, true) => {
-                Err("a .sif file needs Apptainer, which this worker does not have".to_owned())
-            }
-            (_, false) => {
-                let noted = self.path(digest, "id");
-                let id = fs::read_to_string(&noted).ok();
-                if let Some(id) = id.filter(|id| self.inspect(id).is_ok()) {
-                    return Ok(id);
-                }
-                let printed = output(self.runtime.command().args(["load", "--input"]).arg(path))?;
-                let name = loaded_name(&printed).ok_or("it contains no image")?;
-                let id = self.inspect(name)?["Id"]
-                    .as_str()
-                    .unwrap_or(name)
-                    .to_owned();
-                fs::write(noted, &id).map_err(cannot("note its id"))?;
-                Ok(id)
-            }
+            (runtime, true) => Err(format!(
+                "a .sif file needs Apptainer, but this worker uses {}",
+                runtime.program()
+            )),
+            (_, false) => self.load(path, digest),
         }
-    }
-
-    fn inspect(&self, name: &str) -> Result<Value, String> {
-        let printed = output(self.runtime.command().args(["image", "inspect", name]))?;
-        let mut images: Vec<Value> = serde_json::from_str(&printed).map_err(|e| e.to_string())?;
-        images.pop().ok_or_else(|| "it does not exist".to_owned())
     }
 
     /// The file for Apptainer, if it exists. Its time shows when it was last used.
@@ -204,7 +220,7 @@ impl Images<'_> {
         Some(path.display().to_string())
     }
 
-    /// Makes the file for Apptainer and returns its digest. `archive`: the file that `source` calls `image.tar`.
+    /// Makes the file for Apptainer and returns its digest. `archive`: the file that is put at the path `source`.
     fn build(
         &self,
         name: &str,
@@ -214,13 +230,19 @@ impl Images<'_> {
     ) -> Result<String, String> {
         let scratch = self.path(name, "build");
         let made = remove(&scratch).and_then(|()| fs::create_dir(&scratch));
-        let linked = made
-            .and_then(|()| archive.map_or(Ok(()), |path| symlink(path, scratch.join("image.tar"))));
-        linked.map_err(cannot("make a folder for it"))?;
+        made.map_err(cannot("make a folder for it"))?;
+        let source = match archive {
+            Some(path) => {
+                let format = unpack(path, &scratch.join(source));
+                let format = format.inspect_err(|_| drop(remove(&scratch)));
+                format!("{}:{source}", format.map_err(cannot("read it"))?)
+            }
+            None => source.to_owned(),
+        };
         self.delete_oldest();
         let mut build = self.runtime.command();
         build
-            .args(["build", "image.sif", source])
+            .args(["build", "image.sif", &source])
             .current_dir(&scratch);
         // Apptainer does not print the digest. But in an empty cache, this is the only image.
         build
@@ -257,18 +279,6 @@ fn cannot(what: &'static str) -> impl Fn(io::Error) -> String {
     move |error| format!("cannot {what}: {error}")
 }
 
-/// Runs a command and returns what it has printed.
-fn output(command: &mut Command) -> Result<String, String> {
-    let output = command
-        .stdin(Stdio::null())
-        .output()
-        .map_err(cannot("start the runtime"))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
-    }
-}
-
 /// The digest of a file in hexadecimal digits. A file that has not changed is read only once.
 fn hash(path: &Path, note: &Note) -> Result<String, String> {
     let file = fs::metadata(path).map_err(cannot("read it on this worker"))?;
@@ -284,14 +294,15 @@ fn hash(path: &Path, note: &Note) -> Result<String, String> {
     })
 }
 
-/// Apptainer's name for the format of an archive.
-fn archive_format(path: &Path) -> io::Result<&'static str> {
-    for entry in tar::Archive::new(File::open(path)?).entries_with_seek()? {
-        if entry?.path()?.ends_with("manifest.json") {
-            return Ok("docker-archive");
+/// Puts a plain archive at `to`, and returns its format.
+fn unpack(path: &Path, to: &Path) -> io::Result<&'static str> {
+    match archive::open(path)? {
+        (mut content, true) => {
+            io::copy(&mut content, &mut File::create(to)?)?;
         }
+        (_, false) => symlink(path, to)?,
     }
-    Ok("oci-archive")
+    archive::format(to)
 }
 
 fn cached_digest(cache: &Path) -> Option<String> {
@@ -305,62 +316,4 @@ fn repository(name: &str) -> &str {
     let name = name.split_once('@').map_or(name, |(name, _)| name);
     let tagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
     tagged.map_or(name, |(name, _)| name)
-}
-
-/// The digest of an image in its registry, or else its id. `image`: from `image inspect`.
-fn digest_of(name: &str, image: &Value) -> Option<String> {
-    let wanted = repository(name);
-    let mut names = image["RepoDigests"].as_array().into_iter().flatten();
-    let in_registry = names.find_map(|name| {
-        let (found, digest) = name.as_str()?.split_once('@')?;
-        // One of the two may leave out docker.io.
-        (found.ends_with(wanted) || wanted.ends_with(found)).then_some(digest)
-    });
-    let digest = in_registry.or(image["Id"].as_str())?;
-    Some(format!("sha256:{}", digest.trim_start_matches("sha256:")))
-}
-
-/// The name or id in what `load` has printed.
-fn loaded_name(printed: &str) -> Option<&str> {
-    let line = printed
-        .lines()
-        .find(|line| line.starts_with("Loaded image"))?;
-    line.split_once(": ")?.1.trim().split(',').next()
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn digests_are_those_of_the_named_repository() {
-        assert_eq!(repository("localhost:5000/a/b"), "localhost:5000/a/b");
-        assert_eq!(
-            repository("localhost:5000/a:1@sha256:1f"),
-            "localhost:5000/a"
-        );
-        let image = json!({ "Id": "c3", "RepoDigests": ["ghcr.io/o/a@sha256:a1", "docker.io/library/python@sha256:b2"] });
-        for (name, expected) in [
-            ("ghcr.io/o/a:1", "sha256:a1"),
-            ("python:3", "sha256:b2"),
-            ("own", "sha256:c3"),
-        ] {
-            assert_eq!(digest_of(name, &image).unwrap(), expected);
-        }
-    }
-
-    #[test]
-    fn the_loaded_image_is_found() {
-        assert_eq!(
-            loaded_name("Storing signatures\nLoaded image:  a/b:1\n"),
-            Some("a/b:1")
-        );
-        assert_eq!(
-            loaded_name("Loaded image ID: sha256:1f\n"),
-            Some("sha256:1f")
-        );
-        assert_eq!(loaded_name(""), None);
-    }
 }

@@ -11,9 +11,12 @@ use std::process::{Command, Stdio};
 use bonfire_domain::spec::Program;
 
 use super::super::variables::Variables;
-use super::{Container, ImageSource, Images, named_paths};
+use super::Container;
+use super::image::{Image, ImageSource, Images};
+use super::paths::named_paths;
+use crate::executor::program::READ_INTERVAL;
 use crate::machine::process::worker_variables;
-use crate::protocol::runtime::Runtime;
+use crate::protocol::runtime::{Engine, Runtime};
 use crate::protocol::spool::python_dir;
 
 /// For each kind of GPU: its name for [`Container::gpu`], a file of its driver, and the variable that selects among them.
@@ -23,9 +26,8 @@ const GPUS: [(&str, &str, &str); 2] = [
 ];
 
 struct ServingContainer {
-    runtime: Runtime,
-    /// What the runtime calls the image.
-    image: String,
+    engine: Engine,
+    image: Image,
     variables: BTreeMap<String, String>,
     secrets: Vec<String>,
     mounts: Vec<(PathBuf, bool)>,
@@ -51,26 +53,27 @@ impl Runtime {
         uses_gpu: bool,
     ) -> Result<Box<dyn Fn() -> Command + Send>, String> {
         let name = program.image.as_deref().unwrap_or_default();
-        let runtime = Runtime::find().ok_or_else(|| {
-            format!("it runs in the image {name}, which needs apptainer, podman or docker, and this machine has none of them in its PATH")
-        })?;
+        let engine = Engine::connect().map_err(|e| format!("it runs in the image {name}: {e}"))?;
         let source = match program.local_image() {
             None => ImageSource::Registry { name, sweep: "" },
             Some(path) => ImageSource::File {
                 path: uploaded.map_or_else(|| work.join(path), Path::to_owned),
-                is_sif: !path.ends_with(".tar"),
+                is_sif: !program.has_image_archive(),
                 digest: None,
             },
         };
         let images = Images {
-            runtime,
+            runtime: engine.runtime,
             folder: folder.join("images"),
             run: &run,
-            // Nobody else uses this folder.
-            wait: &|| false,
+            wait: &|| {
+                std::thread::sleep(READ_INTERVAL);
+                true
+            },
+            warn: &|text| tracing::warn!("{text}"),
         };
         let found = images.ensure(&source, program.image_digest.as_deref());
-        let (image, _) = found.map_err(|error| format!("image {name}: {error}"))?;
+        let image = found.map_err(|error| format!("image {name}: {error}"))?;
         let own = worker_variables();
         let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
         let variables = Variables::new(program, &own, threads);
@@ -90,7 +93,7 @@ impl Runtime {
         paths.push(folder.to_owned());
         let owner = fs::metadata(home).map_err(|e| format!("cannot read its home folder: {e}"))?;
         let container = ServingContainer {
-            runtime,
+            engine,
             image,
             variables,
             secrets: program.secrets.clone(),
@@ -109,7 +112,7 @@ impl ServingContainer {
     /// The command that runs `program` in the container.
     fn command(&self, program: &[String]) -> Command {
         let container = Container {
-            runtime: self.runtime,
+            engine: &self.engine,
             image: &self.image,
             variables: &self.variables,
             secrets: &self.secrets,
@@ -123,7 +126,7 @@ impl ServingContainer {
             user: self.user,
             options: Vec::new(),
         };
-        container.build(program, true)
+        container.command(program, None)
     }
 }
 
@@ -146,8 +149,11 @@ mod tests {
     fn docker_and_podman_pass_on_the_requests() {
         for runtime in [Runtime::Docker, Runtime::Podman] {
             let container = ServingContainer {
-                runtime,
-                image: "IMAGE".to_owned(),
+                engine: Engine::plain(runtime),
+                image: Image {
+                    name: "IMAGE".to_owned(),
+                    ..Image::default()
+                },
                 variables: BTreeMap::new(),
                 secrets: Vec::new(),
                 mounts: Vec::new(),

@@ -1,0 +1,120 @@
+//! Sees whether the container engine answers, and removes the containers that earlier attempts have left.
+//!
+//! Most workers never get a trial with an image. They neither wake an engine nor report the lack of one.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::lock;
+use crate::protocol::container::Owner;
+use crate::protocol::runtime::Engine;
+
+/// Time between two looks: while the engine answers, and while it does not.
+const INTERVAL: Duration = Duration::from_secs(60);
+const FAILING_INTERVAL: Duration = Duration::from_secs(3);
+
+pub(super) struct EngineWatch {
+    /// The folder with those of all attempts.
+    spools: PathBuf,
+    /// Whether a trial has needed the engine.
+    is_wanted: AtomicBool,
+    problem: Mutex<Option<String>>,
+    /// When the last look began, and its result. Locked during a look.
+    last: tokio::sync::Mutex<Option<(Instant, Result<Engine, String>)>>,
+}
+
+impl EngineWatch {
+    pub fn start(spools: &Path) -> (Arc<EngineWatch>, AbortOnDropHandle<()>) {
+        let watch = Arc::new(EngineWatch {
+            spools: spools.to_owned(),
+            is_wanted: AtomicBool::new(false),
+            problem: Mutex::default(),
+            last: tokio::sync::Mutex::default(),
+        });
+        let task = tokio::spawn(Arc::clone(&watch).repeat());
+        (watch, AbortOnDropHandle::new(task))
+    }
+
+    pub fn is_wanted(&self) -> bool {
+        self.is_wanted.load(Ordering::Relaxed)
+    }
+
+    pub fn problem(&self) -> Option<String> {
+        lock(&self.problem).clone()
+    }
+
+    /// Looks now, unless it is known that the engine does not answer.
+    pub async fn get(&self) -> Result<Engine, String> {
+        self.is_wanted.store(true, Ordering::Relaxed);
+        match self.problem() {
+            Some(problem) => Err(problem),
+            None => self.look().await,
+        }
+    }
+
+    async fn repeat(self: Arc<Self>) {
+        // An earlier worker in this folder has had images, so it may have left containers.
+        if self.spools.with_file_name("images").exists() {
+            let _ = self.look().await;
+        }
+        let mut looked = Instant::now();
+        loop {
+            tokio::time::sleep(FAILING_INTERVAL).await;
+            if self.is_wanted() && (self.problem().is_some() || looked.elapsed() >= INTERVAL) {
+                let _ = self.look().await;
+                looked = Instant::now();
+            }
+        }
+    }
+
+    async fn look(&self) -> Result<Engine, String> {
+        let asked = Instant::now();
+        let mut last = self.last.lock().await;
+        // All that have waited meanwhile share one answer.
+        if let Some((_, result)) = last.as_ref().filter(|(began, _)| *began >= asked) {
+            return result.clone();
+        }
+        let known = last.as_ref().and_then(|(_, result)| result.clone().ok());
+        let (began, spools) = (Instant::now(), self.spools.clone());
+        let (sender, answer) = oneshot::channel();
+        // The worker would wait for one of tokio's threads at its end. If none starts, the channel closes.
+        let _ = std::thread::Builder::new().spawn(move || sender.send(ask(known, &spools)).is_ok());
+        let result = answer.await;
+        let result = result.unwrap_or_else(|_| Err("cannot start a thread".to_owned()));
+        *lock(&self.problem) = result.clone().err().filter(|_| self.is_wanted());
+        *last = Some((began, result.clone()));
+        result
+    }
+}
+
+fn ask(known: Option<Engine>, spools: &Path) -> Result<Engine, String> {
+    let engine = known.map_or_else(Engine::connect, Ok)?;
+    let (runtime, owner) = (engine.runtime, Owner::of(spools));
+    if !runtime.is_detached() {
+        return Ok(engine);
+    }
+    if engine.source_of(spools).is_none() {
+        let folder = spools.parent().unwrap_or(spools).display();
+        return Err(format!(
+            "the worker runs in a container, and the engine cannot reach its data folder: mount a volume at {folder}"
+        ));
+    }
+    let filter = format!("--filter=label={}", owner.label());
+    let names = runtime.expect_answer(&["ps", "--all", &filter, "--format={{.Names}}"])?;
+    for name in names.lines().filter(|name| owner.has_left(name, spools)) {
+        // The next look tries again. The engine may also be removing it itself.
+        if let Err(error) = runtime.remove(name)? {
+            tracing::warn!(
+                name,
+                error,
+                "cannot remove the container of an earlier trial"
+            );
+        }
+    }
+    Ok(engine)
+}

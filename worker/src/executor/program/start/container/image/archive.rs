@@ -1,0 +1,106 @@
+//! Files from `docker save`.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::path::Path;
+
+use serde_json::Value;
+
+/// Maximum size of the files that list the images.
+const LIST_BYTES_MAX: u64 = 16 << 20;
+
+/// Its content as a plain tar archive, and whether the file is compressed.
+pub fn open(path: &Path) -> io::Result<(Box<dyn Read + Send>, bool)> {
+    let mut file = BufReader::new(File::open(path)?);
+    Ok(match file.fill_buf()? {
+        [0x1f, 0x8b, ..] => (Box::new(flate2::bufread::MultiGzDecoder::new(file)), true),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => (Box::new(zstd::Decoder::with_buffer(file)?), true),
+        _ => (Box::new(file), false),
+    })
+}
+
+/// Apptainer's name for the format of a plain archive.
+pub fn format(path: &Path) -> io::Result<&'static str> {
+    for entry in tar::Archive::new(File::open(path)?).entries_with_seek()? {
+        if entry?.path()?.ends_with("manifest.json") {
+            return Ok("docker-archive");
+        }
+    }
+    Ok("oci-archive")
+}
+
+/// Copies an archive without the names of its images. An engine that loads it would take them from the images that have them now.
+pub fn copy_without_tags(from: impl Read, to: impl Write) -> io::Result<()> {
+    let mut to = tar::Builder::new(io::BufWriter::with_capacity(1 << 20, to));
+    for entry in tar::Archive::new(from).entries()?.raw(true) {
+        let mut entry = entry?;
+        let mut header = entry.header().clone();
+        let name = String::from_utf8_lossy(&header.path_bytes()).into_owned();
+        if !["manifest.json", "index.json", "repositories"].contains(&name.trim_start_matches("./"))
+        {
+            to.append(&header, &mut entry)?;
+            continue;
+        }
+        let mut list: Value = serde_json::from_reader(BufReader::new(entry.take(LIST_BYTES_MAX)))?;
+        let (images, key) = match list.is_array() {
+            true => (Some(&mut list), "RepoTags"),
+            false => (list.get_mut("manifests"), "annotations"),
+        };
+        match images.and_then(Value::as_array_mut) {
+            Some(images) => {
+                for image in images.iter_mut().filter_map(Value::as_object_mut) {
+                    image.remove(key);
+                }
+            }
+            // `repositories` only has names.
+            None => list = Value::Object(serde_json::Map::new()),
+        }
+        let text = list.to_string();
+        header.set_size(text.len() as u64);
+        header.set_cksum();
+        to.append(&header, text.as_bytes())?;
+    }
+    to.into_inner()?.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_names_of_images_are_left_out() {
+        let long = format!("blobs/{}", "a".repeat(200));
+        let files = [
+            (&*long, "layer", "layer"),
+            (
+                "manifest.json",
+                r#"[{"Config":"c","RepoTags":["a:1"]}]"#,
+                r#"[{"Config":"c"}]"#,
+            ),
+            (
+                "index.json",
+                r#"{"manifests":[{"annotations":{"n":"a:1"},"size":1}]}"#,
+                r#"{"manifests":[{"size":1}]}"#,
+            ),
+            ("repositories", r#"{"a":{"1":"c"}}"#, "{}"),
+        ];
+        let mut archive = tar::Builder::new(Vec::new());
+        for (name, content, _) in files {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            archive
+                .append_data(&mut header, name, content.as_bytes())
+                .unwrap();
+        }
+        let mut copy = Vec::new();
+        copy_without_tags(&archive.into_inner().unwrap()[..], &mut copy).unwrap();
+        let mut copy = tar::Archive::new(&copy[..]);
+        let found = copy.entries().unwrap().map(|entry| {
+            let entry = entry.unwrap();
+            let name = entry.path().unwrap().display().to_string();
+            (name, io::read_to_string(entry).unwrap())
+        });
+        let expected = files.map(|(name, _, content)| (name.to_owned(), content.to_owned()));
+        assert_eq!(found.collect::<Vec<_>>(), expected);
+    }
+}

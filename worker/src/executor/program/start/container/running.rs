@@ -1,0 +1,210 @@
+//! The executor's side of a container of Docker or Podman. It talks to `launcher.sh` through files in the attempt's folder.
+
+use std::fs::{self, File};
+use std::io::{self, PipeReader, PipeWriter, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::sys::signal::Signal;
+use nix::sys::stat::Mode;
+use nix::unistd::mkfifo;
+
+use crate::executor::outbox::Outbox;
+use crate::machine::process::tree::{self, CHECK_INTERVAL};
+use crate::protocol::container::{Notes, Owner, is_launcher, launcher_folder, processes};
+use crate::protocol::runtime::Runtime;
+
+/// Time for the engine to start a container. Some copy the whole image first.
+const START_MAX: Duration = Duration::from_secs(900);
+/// Time for killed processes to end, and for the engine to remove their container by itself.
+const END_MAX: Duration = Duration::from_secs(10);
+/// What a pipe takes at least.
+const PIPE_BYTES: usize = 4_096;
+/// The start of the line with which `start.sh` reports a home that it cannot read.
+const UNREADABLE_HOME: &str = "the worker's user may not read the home folder";
+
+pub struct Running {
+    runtime: Runtime,
+    spool: PathBuf,
+    /// Set if the kernel enforces `resources.memory`.
+    memory_bytes_max: Option<u64>,
+    /// The container ends when this is closed.
+    orders: Option<File>,
+    notes: Notes,
+    began: Instant,
+    is_given_up: bool,
+}
+
+impl Running {
+    /// Prepares for the launcher. Returns also the pipe for the program's output.
+    ///
+    /// - `secrets`: variables that only the launcher gets. A shell must allow their names.
+    pub fn prepare(
+        runtime: Runtime,
+        spool: &Path,
+        secrets: &[(&String, &String)],
+        memory_bytes_max: Option<u64>,
+    ) -> io::Result<(Running, (PipeReader, PipeWriter))> {
+        let folder = launcher_folder(spool);
+        fs::create_dir(&folder)?;
+        let make_pipe = |name: &str| {
+            let path = folder.join(name);
+            mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR)?;
+            let mut both_ends = File::options();
+            both_ends.read(true).write(true);
+            both_ends.custom_flags(libc::O_NONBLOCK).open(path)
+        };
+        let (mut orders, _output) = (make_pipe("orders")?, make_pipe("output")?);
+        let line = exports(secrets);
+        if line.len() > PIPE_BYTES {
+            // If that is too much, the write fails.
+            let bytes = i32::try_from(line.len() + PIPE_BYTES).unwrap_or(i32::MAX);
+            let _ = fcntl(&orders, FcntlArg::F_SETPIPE_SZ(bytes));
+        }
+        let written = orders.write_all(line.as_bytes());
+        written.map_err(|_| io::Error::other("the secrets are too long for a pipe"))?;
+        let reader = File::open(folder.join("output"))?;
+        let writer = File::options().write(true).open(folder.join("output"))?;
+        let running = Running {
+            runtime,
+            spool: spool.to_owned(),
+            memory_bytes_max,
+            orders: Some(orders),
+            notes: Notes::default(),
+            began: Instant::now(),
+            is_given_up: false,
+        };
+        let (reader, writer) = (OwnedFd::from(reader), OwnedFd::from(writer));
+        Ok((running, (reader.into(), writer.into())))
+    }
+
+    /// Reads what has happened since the last call.
+    pub fn look(&mut self, outbox: &Outbox) {
+        let notes = Notes::read(&self.spool);
+        if notes.is_stopped && !self.notes.is_stopped {
+            eprintln!("its container is being stopped from outside");
+        }
+        match notes.launcher {
+            Some(pid) if self.notes.launcher.is_none() && self.is_hidden(pid) => {
+                let text = "the worker cannot see the processes of its containers, so it does not wait for a program behind a shell to save; give both the same process namespace";
+                outbox.warn("container", text);
+            }
+            None if !self.is_given_up && self.began.elapsed() > START_MAX => {
+                eprintln!("no container after {} s", START_MAX.as_secs());
+                self.is_given_up = true;
+            }
+            _ => {}
+        }
+        // The program may delete the notes, too.
+        if notes.launcher.is_some() {
+            self.notes = notes;
+        }
+    }
+
+    fn is_hidden(&self, launcher: u32) -> bool {
+        self.orders.is_some() && !is_launcher(launcher, &self.spool)
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.notes.status.is_some() || self.is_given_up
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.notes.is_stopped
+    }
+
+    /// That of the program, and whether the kernel has killed for lack of memory, if that is known.
+    pub fn status(&self) -> (ExitStatus, Option<bool>) {
+        // Otherwise it was killed with its container.
+        let killed = ExitStatus::from_raw(libc::SIGKILL);
+        (self.notes.status.unwrap_or(killed), self.notes.has_oom_kill)
+    }
+
+    /// Signals the program. After SIGKILL it counts as ended, and [`Running::remove`] does the rest.
+    pub fn signal(&mut self, signal: Signal) {
+        let can_be_asked = signal != Signal::SIGKILL && self.notes.has_program;
+        let orders = self.orders.as_mut().filter(|_| can_be_asked);
+        let line = format!("{}\n", signal.as_str().trim_start_matches("SIG"));
+        self.is_given_up |= orders.is_none_or(|pipe| pipe.write_all(line.as_bytes()).is_err());
+    }
+
+    pub fn processes(&self) -> Vec<u32> {
+        processes(&self.spool)
+    }
+
+    /// Kills all its processes, and has the engine remove it. `is_gone`: whether the command that has started it has ended.
+    pub fn remove(&mut self, is_gone: impl Fn() -> bool) {
+        let wait = |is_done: &dyn Fn() -> bool| {
+            let began = Instant::now();
+            while !is_done() && began.elapsed() < END_MAX {
+                std::thread::sleep(CHECK_INTERVAL * 5);
+            }
+        };
+        wait(&|| {
+            let left = self.processes();
+            for pid in &left {
+                tree::send(*pid, Signal::SIGKILL);
+            }
+            left.is_empty()
+        });
+        self.orders = None;
+        wait(&is_gone);
+        if !is_gone() {
+            let name = Owner::of(self.spool.parent().unwrap_or(&self.spool)).name(&self.spool);
+            if let Err(error) = self.runtime.remove(&name) {
+                eprintln!("{error}; the worker removes the container later");
+            }
+        }
+        // A signal to all its processes may end the program before the launcher has noted it.
+        self.notes.is_stopped |= Notes::read(&self.spool).is_stopped;
+    }
+
+    /// Corrects the end that follows from the status. `output`: the last lines.
+    pub fn explain(&self, mut end: AttemptEnd, output: &[String]) -> AttemptEnd {
+        let runtime = self.runtime.program();
+        if self.notes.launcher.is_none() {
+            let error = output.join(" ");
+            return match error.contains("/bin/sh") {
+                true => failed(
+                    Failure::Unusable,
+                    format!("the image needs /bin/sh: {error}"),
+                ),
+                false => failed(
+                    Failure::Command,
+                    format!("{runtime} has not started the container: {error}"),
+                ),
+            };
+        }
+        // Even after exit code 0: a shell goes on after its command was killed.
+        if let (Some(bytes), Some(true)) = (self.memory_bytes_max, self.notes.has_oom_kill) {
+            let detail = format!("killed by the kernel, resources.memory is {bytes}");
+            return failed(Failure::OutOfMemory, detail);
+        }
+        if self.notes.status.is_none() {
+            eprintln!("its container was killed, or {runtime} has ended");
+        }
+        if let AttemptEnd::Failed { detail, .. } = &mut end
+            && let Some(line) = output.iter().find(|it| it.starts_with(UNREADABLE_HOME))
+            && !detail.contains(line.as_str())
+        {
+            *detail += &format!("\n({line})");
+        }
+        end
+    }
+}
+
+/// One line for the launcher to evaluate.
+fn exports(variables: &[(&String, &String)]) -> String {
+    let export = |(name, value): &(&String, &String)| {
+        let value = value.replace('\'', r"'\''");
+        let value = value.replace('\n', r#"'"$bonfire_newline"'"#);
+        format!("export {name}='{value}'; ")
+    };
+    variables.iter().map(export).collect::<String>() + "\n"
+}

@@ -1,0 +1,156 @@
+//! The container of a trial.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{PipeReader, PipeWriter};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+
+use super::super::affinity::Cores;
+use super::super::variables::is_of_network;
+use super::super::{Launch, run_to_end};
+use super::image::{Image, ImageSource, Images};
+use super::paths::{named_paths, warn_of_unmounted};
+use super::running::Running;
+use super::{Container, options_for_nccl};
+use crate::executor::program::{READ_INTERVAL, io_failed};
+use crate::protocol::frames::ExecutorMessage;
+use crate::protocol::leftovers::METRICS;
+use crate::protocol::runtime::Engine;
+use crate::protocol::secrets::has_secret;
+use crate::protocol::spool::python_dir;
+
+/// The executor's side of a launcher, and the pipe for the program's output.
+pub type Launcher = (Running, (PipeReader, PipeWriter));
+
+impl Launch<'_> {
+    fn engine(&self) -> Result<&Engine, AttemptEnd> {
+        let engine = self.local.engine.as_ref();
+        engine.ok_or_else(|| failed(Failure::Unusable, "this worker has no container engine"))
+    }
+
+    /// Gets the image and reports its digest.
+    pub fn image(&self, name: &str) -> Result<Image, AttemptEnd> {
+        let (trial, local) = (self.trial, self.local);
+        let label = &trial.begin.order.label;
+        let source = match (self.program.local_image(), &local.image) {
+            (None, _) => ImageSource::Registry {
+                name,
+                sweep: label.rsplit_once('/').map_or(label, |(sweep, _)| sweep),
+            },
+            (Some(path), uploaded) => ImageSource::File {
+                path: uploaded
+                    .as_ref()
+                    .map_or_else(|| self.folder.work.join(path), |file| file.path.clone()),
+                is_sif: !self.program.has_image_archive(),
+                digest: uploaded.as_ref().map(|file| file.blob.digest),
+            },
+        };
+        // The download of a large image prints nothing for a long time.
+        let progress = trial.outbox.progress_reporter();
+        let images = Images {
+            runtime: self.engine()?.runtime,
+            folder: local.worker_dir.join("images"),
+            run: &|command| run_to_end(trial, command, &self.secrets, &progress),
+            wait: &|| {
+                progress();
+                trial.inbox.wait_end(READ_INTERVAL).is_none()
+            },
+            warn: &|text| trial.outbox.warn("image", text),
+        };
+        let pinned = self.program.image_digest.as_deref();
+        let found = images.ensure(&source, pinned);
+        let image = found.map_err(|e| self.failed_step(&format!("image {name}"), &e))?;
+        eprintln!("image: {name}, {}", image.digest);
+        if pinned.is_none() {
+            let digest = image.digest.clone();
+            trial
+                .outbox
+                .send(&ExecutorMessage::ImageResolved { digest });
+        }
+        Ok(image)
+    }
+
+    /// The command that runs `program` in a container. With Apptainer, that needs no launcher.
+    pub fn in_container(
+        &self,
+        image: &Image,
+        program: &[String],
+        cores: &Cores,
+    ) -> Result<(Command, Option<Launcher>), AttemptEnd> {
+        let (engine, folder, spool) = (self.engine()?, &self.folder, &self.trial.begin.spool);
+        let owner = fs::create_dir(&folder.home).and_then(|()| fs::metadata(&folder.home));
+        let owner = owner.map_err(io_failed("make a home folder"))?;
+        let (mounts, all) = (self.mounts(engine), &self.variables.0);
+        let text = warn_of_unmounted((self.program, program), all, &mounts, Path::exists);
+        // The operator's options may mount anything.
+        let text = text.map(|text| match engine.options.is_empty() {
+            true => text,
+            false => format!("{text}. Ignore this if the worker's container options mount it"),
+        });
+        if let Some(text) = text.filter(|_| self.trial.is_reporter()) {
+            self.trial.outbox.warn("mounts", &text);
+        }
+        let is_detached = engine.runtime.is_detached();
+        let is_hidden = |(name, value): &(&String, &String)| {
+            let is_secret = self.program.secrets.contains(name) || has_secret(value, &self.secrets);
+            // Processes with the mark are killed as those of the program. The engine's and the launcher must not be.
+            is_detached && is_shell_name(name) && (is_secret || *name == METRICS)
+        };
+        let (hidden, shown): (Vec<_>, Vec<_>) = all.iter().partition(is_hidden);
+        let shown = shown.into_iter();
+        let shown = shown.map(|(name, value)| (name.clone(), value.clone()));
+        let memory = self.trial.spec.resources.memory;
+        let container = Container {
+            engine,
+            image,
+            variables: &shown.collect(),
+            secrets: &self.program.secrets,
+            mounts,
+            work: &folder.work,
+            home: &folder.home,
+            python: python_dir(&self.local.worker_dir),
+            gpu: self.local.gpus.first().map(String::as_str),
+            cores: cores.numbers(),
+            memory_bytes_max: memory,
+            user: (owner.uid(), owner.gid()),
+            options: options_for_nccl(engine, !self.local.gpus.is_empty()),
+        };
+        let limit = memory.filter(|_| engine.has_daemon);
+        let launcher = is_detached.then(|| Running::prepare(engine.runtime, spool, &hidden, limit));
+        let launcher = launcher.transpose();
+        let launcher = launcher.map_err(io_failed("prepare the container"))?;
+        Ok((container.command(program, Some(spool)), launcher))
+    }
+
+    /// Each path, and whether the program may change it.
+    fn mounts(&self, engine: &Engine) -> Vec<(PathBuf, bool)> {
+        let (program, local, variables) = (self.program, self.local, &self.variables.0);
+        let named = program.env.keys().chain(&program.env_names);
+        let named = named_paths(named.filter_map(|name| variables.get(name)));
+        // Such as the file in `NCCL_TOPO_FILE`.
+        let of_network = variables.iter().filter(|(name, _)| is_of_network(name));
+        let of_network = named_paths(of_network.map(|(_, value)| value));
+        let mut mounts: BTreeMap<PathBuf, bool> =
+            of_network.into_iter().map(|path| (path, false)).collect();
+        mounts.extend(named.into_iter().map(|path| (path, true)));
+        mounts.retain(|path, _| engine.source_of(path).is_some());
+        mounts.insert(self.trial.begin.spool.clone(), true);
+        mounts.insert(python_dir(&local.worker_dir), false);
+        let trial = self.folder.work.parent();
+        mounts.extend(trial.map(|trial| (trial.to_owned(), true)));
+        // The files in `BONFIRE_DATA` are links.
+        let cache = local.data.first().and_then(|file| file.path.parent());
+        mounts.extend(cache.map(|cache| (cache.to_owned(), false)));
+        mounts.extend(local.data_folder.clone().map(|folder| (folder, false)));
+        mounts.into_iter().collect()
+    }
+}
+
+fn is_shell_name(name: &str) -> bool {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    name.chars().all(is_allowed) && name.starts_with(|letter: char| !letter.is_ascii_digit())
+}

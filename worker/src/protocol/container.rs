@@ -1,0 +1,166 @@
+//! What both the agent and its executor know about an attempt's container of Docker or Podman: its name, its processes, and what its
+//! launcher has noted (`executor/program/start/container/launcher.sh`). `spool` is the folder of an attempt.
+
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+
+use bonfire_domain::Digest;
+
+use super::leftovers::marked;
+
+/// Stands for a worker's data folder, across its restarts, and differs for all that use one engine.
+pub struct Owner(String);
+
+impl Owner {
+    /// `spools`: the folder with those of all attempts.
+    pub fn of(spools: &Path) -> Owner {
+        let folder = spools.parent().unwrap_or(spools);
+        // Workers in containers may have different folders at the same path.
+        let file = fs::metadata(folder).ok().map(|it| (it.dev(), it.ino()));
+        let text = format!("{} {file:?}", folder.display());
+        Owner(Digest::of(text.as_bytes()).hex()[..16].to_owned())
+    }
+
+    pub fn label(&self) -> String {
+        format!("bonfire.worker={}", self.0)
+    }
+
+    pub fn name(&self, spool: &Path) -> String {
+        let attempt = spool.file_name().unwrap_or_default().display();
+        format!("bonfire-{}-{attempt}", self.0)
+    }
+
+    /// Whether a container has a name from [`Owner::name`], and its attempt is over.
+    pub fn has_left(&self, name: &str, spools: &Path) -> bool {
+        let attempt = name.strip_prefix(&format!("bonfire-{}-", self.0));
+        attempt.is_some_and(|attempt| matches!(spools.join(attempt).try_exists(), Ok(false)))
+    }
+}
+
+/// The folder with the pipes and the notes of the launcher.
+pub fn launcher_folder(spool: &Path) -> PathBuf {
+    spool.join("launcher")
+}
+
+/// What the launcher has noted so far.
+#[derive(Debug, Default, PartialEq)]
+pub struct Notes {
+    /// Its process id, once the container runs.
+    pub launcher: Option<u32>,
+    pub has_program: bool,
+    /// Whether somebody else has told the container to stop.
+    pub is_stopped: bool,
+    /// Whether the kernel has killed a process of the container for lack of memory, if that is known.
+    pub has_oom_kill: Option<bool>,
+    pub status: Option<ExitStatus>,
+}
+
+impl Notes {
+    pub fn read(spool: &Path) -> Notes {
+        let bytes = fs::read(launcher_folder(spool).join("notes")).unwrap_or_default();
+        Notes::parse(&String::from_utf8_lossy(&bytes))
+    }
+
+    /// A shell has the same number for `exit 143` and for SIGTERM, but prints a message after a signal. The difference decides whether
+    /// the last checkpoint is whole.
+    fn parse(text: &str) -> Notes {
+        let mut notes = Notes::default();
+        let (mut reports_sigterm, mut is_by_signal, mut earlier_kills) = (false, false, None);
+        for line in text
+            .split_inclusive('\n')
+            .filter_map(|it| it.strip_suffix('\n'))
+        {
+            let (word, number) = line.split_once(' ').unwrap_or((line, ""));
+            match (word, number.parse::<i32>().ok()) {
+                ("launcher", Some(pid)) => notes.launcher = u32::try_from(pid).ok(),
+                ("program", _) => notes.has_program = true,
+                ("stop", _) => notes.is_stopped = true,
+                ("oom_kill", kills) if !notes.has_program => earlier_kills = kills,
+                ("oom_kill", kills) => notes.has_oom_kill = Some(kills > earlier_kills),
+                ("ended", Some(code)) => {
+                    is_by_signal |= code == 128 + libc::SIGTERM && !reports_sigterm;
+                    notes.status = Some(ExitStatus::from_raw(match is_by_signal && code > 128 {
+                        true => code - 128,
+                        false => code << 8,
+                    }));
+                }
+                _ if notes.has_program => is_by_signal = true,
+                // The launcher tries it out first.
+                _ => reports_sigterm = true,
+            }
+        }
+        notes
+    }
+}
+
+/// Whether this process is a part of the launcher. The id in the notes may be that of another namespace, or have been used again.
+pub fn is_launcher(pid: u32, spool: &Path) -> bool {
+    let (folder, words) = (
+        launcher_folder(spool),
+        fs::read(format!("/proc/{pid}/cmdline")),
+    );
+    let is_folder = |word: &[u8]| word == folder.as_os_str().as_bytes();
+    words.is_ok_and(|words| words.split(|byte| *byte == 0).any(is_folder))
+}
+
+/// The processes of the program. They share their mounts with the launcher, whatever they do to their variables and parents.
+pub fn processes(spool: &Path) -> Vec<u32> {
+    let mounts = |pid: u32| fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
+    let launcher = Notes::read(spool).launcher;
+    let inside = launcher.and_then(|pid| mounts(pid).filter(|_| is_launcher(pid, spool)));
+    let Some(inside) = inside.filter(|it| Some(it) != mounts(std::process::id()).as_ref()) else {
+        return marked(spool);
+    };
+    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.filter(|pid| mounts(*pid).as_ref() == Some(&inside) && !is_launcher(*pid, spool))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exit_code_is_told_from_a_signal() {
+        for (text, expected) in [
+            ("Terminated\nprogram 8\nended 143\n", "exit status: 143"),
+            ("Terminated\nprogram 8\nTerminated\nended 143\n", "SIGTERM"),
+            (
+                "Terminated\nprogram 8\nstop\nended 137\n",
+                "exit status: 137",
+            ),
+            ("program 8\nsh: line 1: 8 Killed\nended 137\n", "SIGKILL"),
+            // This shell does not say it, so the checkpoint may be cut.
+            ("program 8\nended 143\n", "SIGTERM"),
+            ("program 8\nended 1", "none"),
+        ] {
+            let status = Notes::parse(text).status;
+            let found = status.map_or("none".to_owned(), |status| status.to_string());
+            assert!(found.contains(expected), "{text:?}: {found}");
+        }
+    }
+
+    #[test]
+    fn only_kills_since_the_start_count() {
+        let kill = |after| Notes::parse(&format!("oom_kill 2\nprogram 8\n{after}")).has_oom_kill;
+        let found = ["oom_kill 2\n", "oom_kill 3\n", ""].map(kill);
+        assert_eq!(found, [Some(false), Some(true), None]);
+    }
+
+    #[test]
+    fn a_worker_removes_only_its_own_containers_of_ended_attempts() {
+        let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [own, other] = folders.each_ref().map(|it| it.path().join("spool"));
+        fs::create_dir_all(own.join("1-0-2")).unwrap();
+        let has_left = |spools: &Path, attempt| {
+            Owner::of(&own).has_left(&Owner::of(spools).name(&spools.join(attempt)), &own)
+        };
+        assert!(has_left(&own, "1-0-1"));
+        assert!(!has_left(&own, "1-0-2") && !has_left(&other, "1-0-1"));
+    }
+}
