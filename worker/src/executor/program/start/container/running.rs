@@ -208,3 +208,45 @@ fn exports(variables: &[(&String, &String)]) -> String {
     };
     variables.iter().map(export).collect::<String>() + "\n"
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader};
+    use std::process::Command;
+
+    use super::super::{LAUNCHER, shortened};
+    use super::*;
+
+    /// Runs the launcher without a container. `act` is called after the first line of the program. Returns that line, and the status.
+    fn run(script: &str, act: impl Fn(&mut Running)) -> (String, ExitStatus) {
+        let spool = tempfile::tempdir().unwrap();
+        let (name, value) = ("KEY".to_owned(), "a'\n$(b) \\\"".to_owned());
+        let prepared = Running::prepare(Runtime::Podman, spool.path(), &[(&name, &value)], None);
+        let (mut running, (output, _writer)) = prepared.unwrap();
+        let mut launcher = Command::new("/bin/sh");
+        launcher.args(["-c", &shortened(LAUNCHER), "sh"]);
+        launcher.arg(launcher_folder(spool.path()));
+        let mut launcher = launcher.args(["sh", "-c", script]).spawn().unwrap();
+        let mut line = String::new();
+        BufReader::new(output).read_line(&mut line).unwrap();
+        running.notes = Notes::read(spool.path());
+        act(&mut running);
+        while !running.has_ended() {
+            std::thread::sleep(CHECK_INTERVAL);
+            running.notes = Notes::read(spool.path());
+        }
+        running.orders = None;
+        assert!(launcher.wait().unwrap().success());
+        (line, running.status().0)
+    }
+
+    #[test]
+    fn the_launcher_passes_on_secrets_signals_and_the_status() {
+        let (line, status) = run(r#"printf '%s\n' "$KEY" | paste -s -d N; exit 143"#, |_| {});
+        assert_eq!((&*line, status.code()), ("a'N$(b) \\\"\n", Some(143)));
+        let (_, status) = run("echo; exec sleep 900", |it| it.signal(Signal::SIGTERM));
+        assert_eq!(status.signal(), Some(libc::SIGTERM));
+        let (_, status) = run("echo; exec sleep 900", |it| it.orders = None);
+        assert_eq!(status.signal(), Some(libc::SIGKILL));
+    }
+}
