@@ -19,7 +19,9 @@
 #          BONFIRE_SCALE_MIB (1,400); BONFIRE_KEEP_SEEDS (100) seeds of checkpoint.keep.trials. BONFIRE_RELEASED may name a released binary
 #   by-hand  generated scripts, each by hand and as a trial with pauses, kills, rungs, limits and slow links: values, weights and files
 #          must be the same. BONFIRE_BY_HAND_SEEDS (0..300) may also be a list, such as 7,31; BONFIRE_BY_HAND_AT_ONCE (10) run at a time.
-#          BONFIRE_BIN may name a binary that is already built
+#          With BONFIRE_CONTAINER_ENGINE, as below, the trials run in containers. BONFIRE_BIN may name a binary that is already built
+#   engines  trials with BONFIRE_CONTAINER_ENGINE (podman, or docker), while containers and workers are stopped and killed, the engine hangs
+#          and tags move. The engine gets a store of its own (needs root; installs Debian's packages). BONFIRE_BIN may name a built binary
 #   functions  generated scripts and notebooks with `bonfire.tune`, on one machine and on a fleet: trials must equal direct calls, for the
 #          seeds in BONFIRE_FUNCTION_SEEDS (0..60). Also PyTorch, Lightning, GPUs, `setup`, and a variable of BONFIRE_FUNCTION_MIB (4,096).
 #          BONFIRE_BIN may name a binary that is already built
@@ -101,10 +103,16 @@ if [ "$name" = histories ]; then
   exec scripts/python.sh -m pytest -s -o python_files='test_*.py soak_*.py' tests/histories "$@"
 fi
 
-if [ "$name" = by-hand ]; then
+if [ "$name" = by-hand ] || [ "$name" = engines ]; then
   [ -n "$built" ] || cargo build --workspace --bins --tests --locked
+  [ "$name" != engines ] || export BONFIRE_CONTAINER_ENGINE="${BONFIRE_CONTAINER_ENGINE:-podman}"
+  install() { apt-get update && apt-get install --yes --no-install-recommends "$@"; } >&2
+  case "${BONFIRE_CONTAINER_ENGINE:-}" in
+  podman) { command -v podman && command -v runc; } >/dev/null || install podman runc ;;
+  docker) PATH="$PATH:/usr/sbin" command -v dockerd >/dev/null || install docker.io ;;
+  esac
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_BY_HAND_SEEDS="${BONFIRE_BY_HAND_SEEDS:-0..300}"
-  exec scripts/python.sh -m pytest --quiet tests/by_hand "$@"
+  exec scripts/python.sh -m pytest --quiet "tests/${name/-/_}" "$@"
 fi
 
 if [ "$name" = functions ]; then

@@ -43,7 +43,7 @@ class Outcome:
     obstacle: str | None = None
 
 
-def play(case: Case, fleet: Coordinator, folder: Path) -> Outcome:
+def play(case: Case, fleet: Coordinator, folder: Path, image: str | None) -> Outcome:
     outcome = Outcome(case)
     project, journal = folder / "project", folder / "journal"
     for rate in case.rates:
@@ -53,7 +53,7 @@ def play(case: Case, fleet: Coordinator, folder: Path) -> Outcome:
     if case.leftovers:
         run_by_hand(case, "0.9", project)
     losses = {line["epoch"]: line["loss"] for line in outcome.by_hand[case.rates[-1]].all("reports")}
-    outcome.spec = spec(case, journal, losses.get(case.stop_epoch))
+    outcome.spec = spec(case, journal, losses.get(case.stop_epoch), image)
     prepare_journal(journal, file_bytes(case), [asdict(event) for event in case.events])
     sweep = Sweep(case, fleet, folder)
     try:

@@ -23,7 +23,7 @@ def command(habits: Habits) -> list[str]:
     return ["sh", "train.sh"] if habits.shell else ["python3", "train.py"]
 
 
-def spec(case: Case, journal: Path, stop_at: float | None) -> dict[str, Any]:
+def spec(case: Case, journal: Path, stop_at: float | None, image: str | None) -> dict[str, Any]:
     """For workers with the label `seed`. A container also sees `journal`, because it is an absolute path in `env`."""
     habits = case.habits
     arguments: list[Any] = ["{lr}" if case.value else case.rates[0]]
@@ -38,6 +38,7 @@ def spec(case: Case, journal: Path, stop_at: float | None) -> dict[str, Any]:
         "version": 1,
         "name": f"seed{case.seed}",
         "command": [*command(habits), *arguments],
+        "image": image,
         "env": {"JOURNAL": str(journal)},
         "metrics": {"print": printed, "tensorboard": "tensorboard"}.get(habits.reports),
         "checkpoint": checkpoint,

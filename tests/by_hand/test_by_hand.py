@@ -1,6 +1,7 @@
 """A generated script gives the same results as a trial as by hand, whatever happens to the trial.
 
-BONFIRE_BY_HAND_SEEDS chooses the seeds, as `0..300` or `7,31`; see `scripts/soak.sh by-hand`.
+BONFIRE_BY_HAND_SEEDS chooses the seeds, as `0..300` or `7,31`; see `scripts/soak.sh by-hand`. With
+BONFIRE_CONTAINER_ENGINE, the trials run in containers.
 """
 
 import copy
@@ -10,10 +11,12 @@ import shutil
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
+import engines
 import pytest
+from waiting import wait_until
 
 from habits import choose
-from machines import coordinator
+from machines import ENVIRONMENT, coordinator
 from play import play
 from project import script
 from verdict import problems
@@ -32,13 +35,24 @@ CALM = replace(choose(0), seed=1_000_000, events=[], value="best", rung=None, sl
 
 
 @pytest.fixture(scope="module")
-def outcomes(tmp_path_factory):
+def image():
+    if not engines.NAME:
+        yield None
+        return
+    with engines.open_engine() as engine:
+        ENVIRONMENT.update(engine.variables, PATH=f"{ENVIRONMENT['PATH']}:{os.environ['PATH']}")
+        yield engine.load(*engines.image_with_tools("one", python=True))
+        wait_until(lambda: not engine.containers(), 60, details=engine.containers)
+
+
+@pytest.fixture(scope="module")
+def outcomes(tmp_path_factory, image):
     """Plays all seeds in the background."""
     folder = tmp_path_factory.mktemp("by-hand")
 
     def play_case(case):
         try:
-            return play(case, fleet, folder / str(case.seed))
+            return play(case, fleet, folder / str(case.seed), image)
         finally:
             shutil.rmtree(folder / str(case.seed), ignore_errors=True)
 

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 import needs
-from fleet import fleet
+from fleet import BONFIRE, fleet
 from waiting import wait_until
 
 MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
@@ -41,9 +41,9 @@ def add(archive, name, content):
     archive.addfile(entry, io.BytesIO(content))
 
 
-def image(version, python=False):
-    """The layer and the configuration of an image with a shell and the file /version."""
-    programs = ["/bin/sh", "/bin/cat", "/bin/sleep"]
+def image(version, python=False, programs=(), files=None):
+    """The layer and the configuration of an image with a shell, /version, and `files` (bytes or paths)."""
+    programs = ["/bin/sh", "/bin/cat", "/bin/sleep", *programs]
     library = Path(sysconfig.get_path("stdlib"))
     if python:
         large = re.compile("test|codecs|ssl|hashlib|tkinter|sqlite|curses|decimal|expat|ctypes|unicodedata|readline")
@@ -58,7 +58,11 @@ def image(version, python=False):
             for path in [*library.glob("*.py"), *(p for name in packages for p in library.glob(f"{name}/*.py"))]:
                 archive.add(path)
             archive.add(PYTHON, "bin/python3")
-        add(archive, "version", version.encode())
+        for name, content in {"version": version.encode(), **(files or {})}.items():
+            if isinstance(content, bytes):
+                add(archive, name, content)
+            elif name.lstrip("/") not in archive.getnames():
+                archive.add(content, name)
     config = {
         "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine],
         "os": "linux",
@@ -251,6 +255,26 @@ def test_a_file_that_has_changed_is_refused(up, tmp_path):
     save(archive, *image("two"))
     up.run("sweep", "resume", sweep)
     assert "has changed since the first trial" in trial(up, sweep)["reason"]
+
+
+def test_a_worker_without_an_engine_only_gets_trials_without_an_image(tmp_path, monkeypatch):
+    project, programs, path = tmp_path / "project", tmp_path / "bin", os.environ["PATH"]
+    project.mkdir()
+    programs.mkdir()
+    save(tmp_path / "train.tar", *image("one"))
+    (project / "train.tar.gz").write_bytes(gzip.compress((tmp_path / "train.tar").read_bytes(), 1))
+    script = f'#!/bin/sh\nPATH="{path}" exec apptainer "$@"\n'
+    monkeypatch.setenv("PATH", str(programs))
+    with fleet(tmp_path / "data", "--slots", "1") as up:
+        boxed = submit(up, image="train.tar.gz", command=["cat", "/version"])
+        wait_until(lambda: "cannot run containers: image needs apptainer" in up.run("fleet", "list"))
+        refused = subprocess.run([BONFIRE, "run", "spec.yaml"], cwd=project, capture_output=True, text=True)
+        assert refused.returncode and "image needs apptainer" in refused.stderr
+        assert trial(up, submit(up, command=["/bin/sh", "-c", ":"]), "completed")["state"] == "completed"
+        (tmp_path / "apptainer").write_text(script)
+        (tmp_path / "apptainer").chmod(0o755)
+        (tmp_path / "apptainer").rename(programs / "apptainer")
+        assert trial(up, boxed, "completed")["state"] == "completed"
 
 
 def test_containers_share_a_working_directory(up, tmp_path):
