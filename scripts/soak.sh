@@ -43,7 +43,8 @@
 #   fleet  the commands of docs/reference/fleet.md and docs/reference/operating.md in network namespaces, with a firewall between two workers and a full disk
 #          (needs root, iptables, curl)
 #   slurm  pools and job scripts on a real Slurm in namespaces of its own (needs root; installs Debian's packages)
-#   kubernetes  pools and configs/kubernetes on the real control plane, with a stand-in for the kubelet (installs it with micromamba)
+#   pods   builds the image, runs the Compose file, and follows the manual on a real Kubernetes node in namespaces of its own (needs root and
+#          cgroups v1; installs Docker and Kubernetes). BONFIRE_BIN may name a binary that is already built
 #   pools  the simulation of a pool with BONFIRE_SIM_WORKERS workers (1,000), and the share of their time that is idle
 #   deployments  BONFIRE_SIM_SCHEDULES (2,000) simulated deployments that change, and as many that are retrained, while processes crash and messages are lost
 #   gpu    built-in models with Vulkan, on a GPU or on the software driver of mesa-vulkan-drivers: the numbers, exact resume, two workers
@@ -149,6 +150,21 @@ if [ "$name" = pretrained ]; then
   exec scripts/python.sh -m pytest -s tests/pretrained "$@"
 fi
 
+if [ "$name" = pods ]; then
+  [ -n "$built" ] || cargo build --workspace --bins --tests --locked
+  for program in dockerd containerd runc busybox iptables ip curl /usr/lib/cni/bridge; do
+    command -v "$program" >/dev/null || { apt-get update && apt-get install --yes --no-upgrade --no-install-recommends \
+      docker.io containerd runc busybox-static iptables iproute2 curl containernetworking-plugins; } >&2
+  done
+  tools="$CARGO_TARGET_DIR/pods"
+  [ -d "$tools/bin" ] || micromamba create --quiet --yes --prefix "$tools" --channel conda-forge \
+    kubernetes-{server,node,client}=1.34 etcd coredns docker-compose docker-buildx=0.17 >&2
+  BONFIRE_TORCH="$(scripts/pytorch.sh)"
+  BONFIRE_BASE="${BONFIRE_BASE:-$(scripts/base-image.sh kubectl)}"
+  export BONFIRE_TORCH BONFIRE_BASE BONFIRE_BIN="${built:-$BONFIRE_BIN}" PATH="$PATH:$tools/bin"
+  exec scripts/python.sh -m pytest -s tests/clusters/test_pods.py "$@"
+fi
+
 # The same packages as in scripts/test.sh. With others, Cargo would enable other features and build the tensor crates again.
 cargo build --workspace --bins --tests --locked
 case "$name" in
@@ -193,11 +209,6 @@ slurm)
   trap 'tests/clusters/slurm.sh down "$folder"; rm -rf "$folder"' EXIT
   tests/clusters/slurm.sh up "$folder"
   tests/clusters/slurm.sh run "$folder" scripts/python.sh -m pytest -s tests/clusters/test_slurm.py "$@"
-  ;;
-kubernetes)
-  [ -d "$CARGO_TARGET_DIR/kubernetes" ] ||
-    micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/kubernetes" --channel conda-forge kubernetes-server kubernetes-client etcd >&2
-  PATH="$CARGO_TARGET_DIR/kubernetes/bin:$PATH" exec scripts/python.sh -m pytest -s tests/clusters/test_kubernetes.py "$@"
   ;;
 together | takeovers | fleet) exec "scripts/$name.sh" ;;
 *)

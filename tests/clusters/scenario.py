@@ -31,7 +31,38 @@ def write_spec(folder, text):
     return spec
 
 
-class Coordinator:
+class Commands:
+    """For a class with `folder`, `run` and `log`."""
+
+    def json(self, *arguments):
+        return json.loads(self.run(*arguments, "-o", "json"))
+
+    def submit(self, text):
+        return self.run("sweep", "submit", write_spec(self.folder, text)).strip()
+
+    def logged_at(self, text):
+        lines = self.log().splitlines()
+        return datetime.fromisoformat(next(line for line in lines if text in line).split()[0])
+
+    def jobs(self):
+        return [job for pool in self.json("fleet", "status")["pools"] for job in pool["jobs"]]
+
+    def busy_workers(self):
+        return [worker for worker in self.json("fleet", "list") if worker["running"] and worker["state"] == "ready"]
+
+    def wait_for_reason(self, text):
+        """Until both the sweep and the list of workers show it."""
+        wait_until(lambda: text in (self.json("sweep", "show", "last")["reason"] or ""), 120)
+        assert text in self.run("fleet", "list")
+
+    def completed(self):
+        wait_until(lambda: self.json("sweep", "show", "last")["state"] != "running", 900)
+        sweep = self.json("sweep", "show", "last")
+        assert {trial["state"] for trial in sweep["trials"]} == {"completed"}, sweep
+        return sweep
+
+
+class Coordinator(Commands):
     """Runs until the end of a `with` block."""
 
     def __init__(self, folder, config, environment=None):
@@ -67,32 +98,11 @@ class Coordinator:
     def run(self, *arguments):
         return output(BONFIRE, *arguments, "--data", self.data)
 
-    def json(self, *arguments):
-        return json.loads(self.run(*arguments, "-o", "json"))
+    def log(self):
+        return (self.folder / "coordinator.log").read_text()
 
-    def submit(self, text):
-        return self.run("sweep", "submit", write_spec(self.folder, text)).strip()
-
-    def logged_at(self, text):
-        lines = (self.folder / "coordinator.log").read_text().splitlines()
-        return datetime.fromisoformat(next(line for line in lines if text in line).split()[0])
-
-    def jobs(self):
-        return [job for pool in self.json("fleet", "status")["pools"] for job in pool["jobs"]]
-
-    def busy_workers(self):
-        return [worker for worker in self.json("fleet", "list") if worker["running"] and worker["state"] == "ready"]
-
-    def wait_for_reason(self, text):
-        """Until both the sweep and the list of workers show it."""
-        wait_until(lambda: text in (self.json("sweep", "show", "last")["reason"] or ""), 120)
-        assert text in self.run("fleet", "list")
-
-    def completed(self):
-        wait_until(lambda: self.json("sweep", "show", "last")["state"] != "running", 900)
-        sweep = self.json("sweep", "show", "last")
-        assert {trial["state"] for trial in sweep["trials"]} == {"completed"}, sweep
-        return sweep
+    def files_of_pools(self):
+        return list((self.data / "pools").iterdir())
 
 
 def training(epochs):
@@ -111,11 +121,12 @@ search:
   parameters: {{ optimizer.lr: {{ min: 1e-5, max: 1e-4 }} }}"""
 
 
-def weights(data):
-    sweep = json.loads(output(BONFIRE, "sweep", "show", "last", "-o", "json", "--data", data))["sweep"]
-    files = [data.parent / f"{sweep}-{number}.safetensors" for number in range(TRIALS)]
+def weights(run, folder):
+    """`run` runs a command of bonfire on the fleet."""
+    sweep = json.loads(run("sweep", "show", "last", "-o", "json"))["sweep"]
+    files = [folder / f"{sweep}-{number}.safetensors" for number in range(TRIALS)]
     for number, file in enumerate(files):
-        output(BONFIRE, "checkpoint", "export", f"{sweep}/{number}", file, "--data", data)
+        run("checkpoint", "export", f"{sweep}/{number}", file)
     return [file.read_bytes() for file in files]
 
 
@@ -131,11 +142,11 @@ def undisturbed(folder, seconds):
     cores = min(len(os.sched_getaffinity(0)), 8)
     epochs = int(seconds * cores / max((longer - short) / 8, 0.05))
     run(epochs)
-    return training(epochs), weights(folder / "calm")
+    return training(epochs), weights(lambda *words: output(BONFIRE, *words, "--data", folder / "calm"), folder)
 
 
-def disturbed_sweep(coordinator, cluster, spec, expected):
-    """`cluster.jobs()` has the names of all jobs, each with its node or None. `cluster.cancel(NAME)` ends one."""
+def disturbed_sweep(coordinator, cluster, spec, expected, ends=YIELDED):
+    """`cluster.jobs()` has the names of all jobs, each with its node or pod, or None. `cluster.cancel(NAME)` ends one."""
     wait_until(lambda: all(p["state"] == "ready" for p in coordinator.json("fleet", "status")["pools"]), 120)
     assert cluster.jobs() == {} and coordinator.json("fleet", "list") == []
     sweep = coordinator.submit(spec)
@@ -160,13 +171,13 @@ def disturbed_sweep(coordinator, cluster, spec, expected):
     coordinator.completed()
     attempts = [coordinator.json("trial", "why", f"{sweep}/{number}")["attempts"] for number in range(TRIALS)]
     handed_over = [(before, after) for each in attempts for before, after in pairwise(each)]
-    assert {before["end"] for before, _ in handed_over} <= YIELDED, attempts
+    assert {before["end"] for before, _ in handed_over} <= ends, attempts
     saved_on = {before["worker"] for before, after in handed_over if after["from_step"] > before["from_step"]}
     print(f"{len(handed_over)} trials were handed over, by {len(saved_on)} workers")
     assert cancelled in saved_on, attempts
     assert saved_on - {cancelled}, f"no job has reached its time limit: {attempts}"
-    assert weights(coordinator.data) == expected
+    assert weights(coordinator.run, coordinator.folder) == expected
 
     wait_until(lambda: not cluster.jobs() and not coordinator.jobs(), 120)
     assert "job:" not in coordinator.run("token", "list")
-    assert list((coordinator.data / "pools").iterdir()) == []
+    assert coordinator.files_of_pools() == []

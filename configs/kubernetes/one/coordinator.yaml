@@ -42,8 +42,8 @@ spec:
           ports: [{ containerPort: 7400 }]
           resources: { requests: { cpu: "1", memory: 1Gi } }
           startupProbe: { tcpSocket: { port: 7400 }, periodSeconds: 2, failureThreshold: 300 }
-          livenessProbe: { tcpSocket: { port: 7400 } }
-          readinessProbe: { httpGet: { path: /readyz, port: 7400, scheme: HTTPS }, periodSeconds: 2 }
+          livenessProbe: { tcpSocket: { port: 7400 }, timeoutSeconds: 5 }
+          readinessProbe: { httpGet: { path: /readyz, port: 7400, scheme: HTTPS }, periodSeconds: 2, timeoutSeconds: 5 }
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }

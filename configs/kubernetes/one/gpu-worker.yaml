@@ -14,8 +14,10 @@ spec:
   containers:
     - name: worker
       image: bonfire:0.3.0
-      env: [{ name: HOME, value: /tmp }]
-      resources: { limits: { cpu: "4", memory: 16Gi, nvidia.com/gpu: 1 } }
+      env: [{ name: HOME, value: /tmp }, { name: USER, value: bonfire }] # PyTorch needs a name, also if the image has none
+      resources:
+        requests: { ephemeral-storage: 20Gi } # the cache may grow to this; add what your trials write
+        limits: { cpu: "4", memory: 16Gi, nvidia.com/gpu: 1 }
       securityContext:
         allowPrivilegeEscalation: false
         capabilities: { drop: [ALL] }

@@ -6,8 +6,8 @@ use crate::server::{DRAIN_TIME, FINISH_TIMEOUT, HEALTH_TIMEOUT};
 
 /// The port of the server in an image.
 pub const PORT: u16 = 8000;
-/// A server has this many copies of the weights while it loads them.
-const COPIES_AT_START: u64 = 3;
+/// A server has this many copies of the weights while it loads them: with 531 MiB of weights, it was measured to need 2,658.
+const COPIES_AT_START: u64 = 5;
 /// What a server needs besides the weights.
 const BASE_MIB: u64 = 256;
 /// The sizes of Fargate's tasks: CPU units, the most memory for them in GiB, and its step.
@@ -311,9 +311,9 @@ mod tests {
             service.fargate_size()
         };
         assert_eq!(size(1), (512, 1_024));
-        assert_eq!(size(500), (512, 2_048));
-        assert_eq!(size(2_000), (1_024, 7_168));
-        assert_eq!(size(11_000), (8_192, 36 * 1_024));
+        assert_eq!(size(531), (512, 4_096));
+        assert_eq!(size(1_200), (1_024, 7_168));
+        assert_eq!(size(6_600), (8_192, 36 * 1_024));
         assert_eq!(size(100_000), (16_384, 120 * 1_024));
     }
 
