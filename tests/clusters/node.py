@@ -92,8 +92,17 @@ class Node:
         cuda = project["optional-dependencies"]["cuda"]
         wheels = self.checkout / "base/wheels"
         output(sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", wheels, *cuda)
-        self.run("docker", "import", "--change", "ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin", os.environ["BONFIRE_BASE"], "debian")
-        (wheels.parent / "Dockerfile").write_text("FROM debian\nCOPY wheels /wheels\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels")
+        self.run(
+            "docker",
+            "import",
+            "--change",
+            "ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin",
+            os.environ["BONFIRE_BASE"],
+            "debian",
+        )
+        (wheels.parent / "Dockerfile").write_text(
+            "FROM debian\nCOPY wheels /wheels\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels"
+        )
         base = re.search(r"^FROM (\S+)", (ROOT / "package/Dockerfile").read_text(), re.M)[1]
         self.run("docker", "build", "--tag", base, "base")
         shutil.rmtree(wheels)
@@ -113,22 +122,32 @@ class Node:
             wheel.writestr(f"{name}.dist-info/RECORD", "")
 
     def provide_pytorch(self):
-        """Mounts this machine's PyTorch with its Python into workers, to save 3 GB. Returns the line for their Dockerfile."""
+        """Mounts this machine's PyTorch and its Python into workers, to save 3 GB. Returns a line for the image."""
         ask = "import sys, site; print(sys.base_prefix, site.getsitepackages()[0], '%d.%d' % sys.version_info[:2])"
         *paths, version = output(f"{os.environ['BONFIRE_TORCH']}/bin/python", "-c", ask).split()
         self.kubectl("apply", "--filename=configs/kubernetes/one/namespace.yaml")
         anywhere = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/os", "operator": "Exists"}]}]}
         for name, path in zip(["python", "packages"], paths, strict=True):
             common, size = {"accessModes": ["ReadOnlyMany"], "storageClassName": name}, {"storage": "1Gi"}
-            volume = {"local": {"path": os.path.realpath(path)}, "capacity": size, "nodeAffinity": {"required": anywhere}}
-            for kind, spec in [("PersistentVolume", volume), ("PersistentVolumeClaim", {"resources": {"requests": size}})]:
+            volume = {
+                "local": {"path": os.path.realpath(path)},
+                "capacity": size,
+                "nodeAffinity": {"required": anywhere},
+            }
+            for kind, spec in [
+                ("PersistentVolume", volume),
+                ("PersistentVolumeClaim", {"resources": {"requests": size}}),
+            ]:
                 self.create({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "spec": common | spec})
+            mount = {"name": name, "mountPath": f"/opt/{name}", "readOnly": True}
+            claim = {"name": name, "persistentVolumeClaim": {"claimName": name, "readOnly": True}}
             self.edit(
                 "configs/kubernetes/one/cpu-worker.yaml",
-                ("volumeMounts:\n", f"volumeMounts:\n        - {{ name: {name}, mountPath: /opt/{name}, readOnly: true }}\n"),
-                ("volumes:\n", f"volumes:\n    - {{ name: {name}, persistentVolumeClaim: {{ claimName: {name}, readOnly: true }} }}\n"),
+                ("volumeMounts:\n", f"volumeMounts:\n        - {json.dumps(mount)}\n"),
+                ("volumes:\n", f"volumes:\n    - {json.dumps(claim)}\n"),
             )
-        start = f'LD_LIBRARY_PATH=/opt/python/lib PYTHONPATH=$PYTHONPATH:/opt/packages exec /opt/python/bin/python{version} "$@"'
+        start = "LD_LIBRARY_PATH=/opt/python/lib PYTHONPATH=$PYTHONPATH:/opt/packages"
+        start += f' exec /opt/python/bin/python{version} "$@"'
         return f"RUN printf '#!/bin/sh\\n%s\\n' '{start}' > /usr/local/bin/python3 && chmod +x /usr/local/bin/python3"
 
     @contextmanager
@@ -165,6 +184,8 @@ class Fleet(Commands):
         self.access = [f"--coordinator={address}:7400", "--token-file=fleet.token"]
 
     def run(self, *arguments):
+        if arguments[0] == "token":  # these commands work on the data directory
+            return self.node.kubectl("exec", "bonfire-0", "--", "bonfire", *arguments, "--data=/data/fleet")
         return self.node.run("bonfire", *arguments, *self.access)
 
     def wait_until_served(self):

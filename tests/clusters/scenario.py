@@ -146,7 +146,7 @@ def undisturbed(folder, seconds):
 
 
 def disturbed_sweep(coordinator, cluster, spec, expected, ends=YIELDED):
-    """`cluster.jobs()` has the names of all jobs, each with its node or pod, or None. `cluster.cancel(NAME)` ends one."""
+    """`cluster.jobs()` has the names of all jobs, each with its place or None. `cluster.cancel(NAME)` ends one."""
     wait_until(lambda: all(p["state"] == "ready" for p in coordinator.json("fleet", "status")["pools"]), 120)
     assert cluster.jobs() == {} and coordinator.json("fleet", "list") == []
     sweep = coordinator.submit(spec)

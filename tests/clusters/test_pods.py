@@ -29,7 +29,9 @@ def node(tmp_path_factory):
 def cluster(node):
     """The first two steps of the guide, with pods that fit on a small machine."""
     _, build, start, _ = blocks(GUIDE)
-    dockerfile = replaced(blocks(GUIDE, "dockerfile")[0], ("RUN pip install --no-cache-dir torch numpy", node.provide_pytorch()))
+    dockerfile = replaced(
+        blocks(GUIDE, "dockerfile")[0], ("RUN pip install --no-cache-dir torch numpy", node.provide_pytorch())
+    )
     (node.checkout / "Dockerfile").write_text(dockerfile)
     node.type(replaced(build, (f"docker push {IMAGE}", LOAD.format(IMAGE))))
     one = "configs/kubernetes/one"
@@ -66,10 +68,12 @@ print(getpass.getuser(), major.value, os.environ["LD_LIBRARY_PATH"])"""
 def test_compose_trains_and_logs_no_token(node):
     compose = "docker compose -f configs/compose.yaml"
     (steps,) = [block for block in blocks("docs/reference/install.md") if compose in block]
-    node.edit("configs/digits.yaml", (re.search(r"trials: \d+", (node.checkout / "configs/digits.yaml").read_text())[0], "trials: 2"))
+    node.edit(
+        "configs/digits.yaml",
+        (re.search(r"trials: \d+", (node.checkout / "configs/digits.yaml").read_text())[0], "trials: 2"),
+    )
     try:
-        workers = node.type(steps + "bonfire fleet list -o json > workers.json")
-        assert " completed " in workers
+        assert " completed " in node.type(steps + "bonfire fleet list -o json > workers.json")
         workers = json.loads((node.checkout / "workers.json").read_text())
         assert [worker["state"] for worker in workers] == ["ready", "ready"]
         log = node.type(f"{compose} logs")
@@ -90,7 +94,9 @@ def test_the_guide_tunes_the_script_of_the_readme(cluster):
     assert "--coordinator bonfire:7400 --token-file" in log and not TOKEN.search(log)
     for name in ["bonfire.bonfire", "bonfire.bonfire.svc.cluster.local"]:
         address = Fleet(cluster).access[0].split("=")[1]
-        certificate = cluster.type(f"openssl s_client -connect {address} </dev/null | openssl x509 -noout -checkhost {name}")
+        certificate = cluster.type(
+            f"openssl s_client -connect {address} </dev/null | openssl x509 -noout -checkhost {name}"
+        )
         assert "does match" in certificate
 
 
@@ -98,20 +104,23 @@ def test_a_packaged_model_is_loaded_by_docker_and_serves_in_a_restricted_pod(clu
     name = "registry.example.com/digits:1"
     cluster.type(f"""
         bonfire run configs/digits.yaml --data local
-        bonfire package best image --data local --name {name} --kubernetes digits.yaml --replicas 1
+        bonfire model register last digits --data local
+        bonfire package digits image --data local --name {name} --kubernetes digits.yaml --replicas 1
         tar -cC image . | docker load
         docker run --rm {name} --version
         tar -cC image . | ctr --namespace k8s.io images import -
         kubectl -n bonfire create secret generic digits-token --from-literal=token=0123456789abcdef
         kubectl -n bonfire apply --warnings-as-errors -f digits.yaml
-        kubectl -n bonfire rollout status --timeout=10m -f <(kubectl -n bonfire get deployments -o yaml)
+        kubectl -n bonfire rollout status --timeout=10m deployment/digits
         kubectl -n bonfire delete -f digits.yaml""")
 
 
 def test_a_disturbed_sweep_ends_with_the_same_weights(tmp_path, cluster):
     spec, expected = undisturbed(tmp_path, seconds=100)
     time_limit = ("\nspec:\n", "\nspec:\n  activeDeadlineSeconds: 90\n")
-    too_long = "the cluster ended its job: its pod was evicted: Pod was active on the node longer than the specified deadline"
+    too_long = (
+        "the cluster ended its job: its pod was evicted: Pod was active on the node longer than the specified deadline"
+    )
     with cluster.changed([ONE_SLOT], [time_limit]) as fleet:
         disturbed_sweep(fleet, cluster, spec, expected, YIELDED | {too_long})
 
@@ -120,7 +129,7 @@ def test_a_trial_that_fills_the_disk_fails_with_the_reason(cluster):
     with cluster.changed([ONE_SLOT], [(LIMITS, LIMITS.replace(" }", ", ephemeral-storage: 100Mi }"))]) as fleet:
         fleet.submit(program("head -c 200M /dev/zero > large; sleep 1000"))
         trial = ended(fleet)
-        reasons = [trial["reason"], *(attempt["end"] for attempt in trial["attempts"])]
+        reasons = [trial["reasons"][0], *(attempt["end"] for attempt in trial["attempts"])]
         assert trial["state"] == "failed" and len(reasons) == 1 + 3, trial
         assert all("ephemeral local storage" in reason for reason in reasons), trial
 
@@ -131,7 +140,7 @@ def test_a_killed_trial_leaves_nothing_in_shared_memory(cluster):
         hungry = "head -c 300M /dev/zero > /dev/shm/left; exec python3 -c 'b\"x\" * 2**30'"
         fleet.submit(program(hungry, "retry: { attempts: 1 }"))
         first = ended(fleet)
-        assert "out of memory" in first["reason"], first
+        assert "out of memory" in first["reasons"][0], first
         fleet.submit(program('[ -z "$(ls -A /dev/shm)" ] && head -c 300M /dev/zero > /dev/shm/next'))
         second = ended(fleet)
         assert second["state"] == "completed" and second["attempts"][0]["worker"] == first["attempts"][0]["worker"]
@@ -139,7 +148,11 @@ def test_a_killed_trial_leaves_nothing_in_shared_memory(cluster):
 
 def test_a_pod_without_limits_offers_its_requests(cluster):
     with cluster.changed([ONE_SLOT], [(LIMITS, ""), ("memory: 200Mi", "memory: 1Gi")]) as fleet:
-        fleet.submit(program('[ "$OMP_NUM_THREADS" = 1 ] && [ "$(taskset -p $$ | cut -d: -f2)" = "$(taskset -p 1 | cut -d: -f2)" ]'))
+        fleet.submit(
+            program(
+                '[ "$OMP_NUM_THREADS" = 1 ] && [ "$(taskset -p $$ | cut -d: -f2)" = "$(taskset -p 1 | cut -d: -f2)" ]'
+            )
+        )
         (worker,) = wait_until(lambda: fleet.json("fleet", "list"))
         assert worker["memory"] == 1 << 30 and ended(fleet)["state"] == "completed"
 
@@ -183,9 +196,13 @@ def test_pytorch_on_two_pods_survives_an_eviction_and_restarts_of_three_coordina
     _, expected = weights()
     assert len(expected) == 2 and len(set(expected)) == 1
 
-    # Each attempt waits after its fifth epoch, until its pod has the file `go`.
-    hold = '    while epoch == first + 5 and not os.path.exists("/tmp/go"):\n        open("/tmp/waits", "w").close()\n        __import__("time").sleep(0.2)\n'
-    cluster.edit("examples/pytorch/distributed.py", ("    torch.manual_seed(epoch)", hold + "    torch.manual_seed(epoch)"))
+    # Each attempt waits after five epochs, until its pod has the file `go`.
+    hold = """    while epoch == first + 5 and not os.path.exists("/tmp/go"):
+        __import__("time").sleep(0.2)
+"""
+    cluster.edit(
+        "examples/pytorch/distributed.py", ("    torch.manual_seed(epoch)", hold + "    torch.manual_seed(epoch)")
+    )
     sweep = fleet.run("sweep", "submit", "examples/pytorch/distributed.yaml").strip()
 
     def waiting_pods(step):

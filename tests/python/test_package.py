@@ -49,6 +49,13 @@ def test_skopeo_reads_the_image(folder):
     assert (folder / "copied" / "manifest.json").exists()
 
 
+def test_it_is_also_an_archive_of_docker(folder):
+    archive = folder / "image.tar"
+    subprocess.run(["tar", "-cf", archive, "-C", folder / "image", "."], check=True)
+    copy = ["--insecure-policy", "copy", f"docker-archive:{archive}:example.org/digits:1", f"dir:{folder}/loaded"]
+    subprocess.run([needs.program("skopeo"), *copy], check=True, capture_output=True)
+
+
 def test_its_file_system_runs(folder):
     chroot = [needs.program("chroot")]
     if os.getuid() != 0:
