@@ -58,7 +58,9 @@ class Site:
 
     def worker(self, name="first", **variables):
         command = [BONFIRE, "worker", "--data", self.folder / name, "--name", name, "--slots=1", "--gpus=none"]
-        return self.spawn(name, [*command, f"--labels=at={name}"], **self.login, **variables)
+        process = self.spawn(name, [*command, f"--labels=at={name}"], **self.login, **variables)
+        wait_until(lambda: name in self.fleet.run("fleet", "list"), process=process)
+        return process
 
     def spec(self, script, **keys):
         (self.project / "train.sh").write_text(script)
@@ -152,6 +154,27 @@ def test_a_program_behind_a_shell_may_save_and_then_continues(site, engine, caus
     elif cause == "shutdown":
         site.worker("second")
     site.wait_for_log("from weights")
+    site.wait_until_clean()
+
+
+@pytest.mark.parametrize("rank", [0, 1])
+def test_all_ranks_start_again_if_the_container_of_one_is_stopped(site, engine, rank):
+    site.worker()
+    site.worker("second")
+    script = """
+[ ! -e $SHARED/go ] || { echo again; exit; }
+trap 'exit 0' TERM
+echo $BONFIRE_METRICS >$SHARED/rank-$RANK
+until [ -s $SHARED/rank-0 ] && [ -s $SHARED/rank-1 ]; do sleep 0.1; done
+echo training
+while :; do sleep 0.1; done
+"""
+    site.start(script, command=["sh", "train.sh"], resources={"workers": 2})
+    (site.shared / "go").touch()
+    attempt = Path((site.shared / f"rank-{rank}").read_text()).parent.name
+    engine.run("stop", *(name for name in engine.containers() if name.endswith(attempt)))
+    wait_until(lambda: site.trial()["state"] in ("completed", "failed"), 120, details=site.log)
+    assert site.log().count("] again") == 2, site.log()
     site.wait_until_clean()
 
 
@@ -249,6 +272,13 @@ def test_the_engine_gets_the_options_and_no_secrets(site, engine):
     assert "hunter2" not in inspected and "MLFLOW_TRACKING_URI" not in inspected
 
 
+def test_the_program_may_lock_as_much_memory_as_the_worker(site):
+    site.worker()
+    _, log = site.run("echo locks $(ulimit -l)")
+    own = subprocess.run(["sh", "-c", "ulimit -H -l"], capture_output=True, text=True).stdout.strip()
+    assert re.search(r"\] locks (\w+)", log)[1] in (own, "unlimited")
+
+
 def test_the_program_has_the_home_of_the_image_and_may_add_to_it(site, engine):
     site.worker()
     files = {"etc/passwd": b"app:x:1234:1234::/srv/app:/bin/sh\n", "srv/app/.cache/weights": b"cached\n"}
@@ -270,7 +300,7 @@ def test_tags_stay_where_the_user_has_put_them(site, engine, registry):  # noqa:
     for pushed in ("two", "three"):
         push(registry, pushed)
         found, output = version(name)
-        assert found == pushed and "the image" not in output
+        assert found == pushed and "warning" not in output
     engine.run("tag", own, name)
     found, output = version(name)
     assert found == "three" and "another one with this tag" in output

@@ -64,11 +64,15 @@ struct Container<'a> {
 
 /// The options with which a container of Docker or Podman may lock memory and use InfiniBand. Apptainer needs none.
 fn options_for_nccl(engine: &Engine, has_gpu: bool) -> Vec<String> {
-    // Only a daemon of root can allow more than the worker has. Other runtimes would refuse to start the container.
-    let may_raise = engine.has_daemon && !engine.is_rootless && locked_memory::may_root_raise();
-    let limit = locked_memory::bytes_max().filter(|_| !may_raise);
-    let limit = limit.map_or("-1".to_owned(), |bytes| bytes.to_string());
-    let mut options = vec![format!("--ulimit=memlock={limit}:{limit}")];
+    let mut options = Vec::new();
+    // Without a daemon, the container inherits the limit. With any `--ulimit`, Podman would ignore all those of its configuration.
+    if engine.has_daemon {
+        // Other daemons would refuse to start the container.
+        let may_raise = !engine.is_rootless && locked_memory::may_root_raise();
+        let limit = locked_memory::bytes_max().filter(|_| !may_raise);
+        let limit = limit.map_or("-1".to_owned(), |bytes| bytes.to_string());
+        options.push(format!("--ulimit=memlock={limit}:{limit}"));
+    }
     if has_gpu && Path::new(INFINIBAND).exists() {
         options.push(format!("--device={INFINIBAND}"));
     }
@@ -296,12 +300,14 @@ mod tests {
     }
 
     #[test]
-    fn podman_allows_the_locked_memory_that_a_shell_may_have() {
+    fn a_rootless_daemon_allows_the_locked_memory_that_a_shell_may_have() {
         let shell = Command::new("sh").args(["-c", "ulimit -H -l"]).output();
         let kib = String::from_utf8(shell.unwrap().stdout).unwrap();
         let limit = kib.trim().parse::<i64>().map_or(-1, |kib| kib * 1_024);
         let expected = format!("--ulimit=memlock={limit}:{limit}");
-        let podman = Engine::plain(Runtime::Podman);
-        assert_eq!(options_for_nccl(&podman, false), [expected]);
+        let mut docker = Engine::plain(Runtime::Docker);
+        docker.is_rootless = true;
+        assert_eq!(options_for_nccl(&docker, false), [expected]);
+        assert!(options_for_nccl(&Engine::plain(Runtime::Podman), false).is_empty());
     }
 }
