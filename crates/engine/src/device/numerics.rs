@@ -1,5 +1,6 @@
 //! The numerics class of this process. Processes with the same class compute the same bits.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
 
@@ -39,11 +40,25 @@ pub fn threads() -> u32 {
 /// The CPU's model name, as the system reports it.
 pub(crate) fn cpu_name() -> String {
     let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = text.lines().find_map(|line| {
-        let (key, value) = line.split_once(':')?;
-        (key.trim() == "model name").then(|| value.split_whitespace().collect::<Vec<_>>().join(" "))
-    });
-    model.unwrap_or_else(|| std::env::consts::ARCH.to_owned())
+    name_in(&text).unwrap_or_else(|| std::env::consts::ARCH.to_owned())
+}
+
+/// ARM's processors have no name in `/proc/cpuinfo`, or only that of their architecture. They are called by the numbers of the maker and
+/// of the part, for each kind of core that they have.
+fn name_in(cpuinfo: &str) -> Option<String> {
+    let values = |wanted: &'static str| {
+        let fields = cpuinfo.lines().filter_map(|line| line.split_once(':'));
+        fields.filter_map(move |(key, value)| (key.trim() == wanted).then_some(value.trim()))
+    };
+    let cores = values("CPU implementer").zip(values("CPU part"));
+    let cores: BTreeSet<String> = cores
+        .map(|(maker, part)| format!("{maker}:{part}"))
+        .collect();
+    if !cores.is_empty() {
+        return Some(format!("ARM {}", Vec::from_iter(cores).join("+")));
+    }
+    let words = values("model name").next()?.split_whitespace();
+    Some(Vec::from_iter(words).join(" "))
 }
 
 /// Whether the kernels multiply bf16 with instructions for it on this processor.
@@ -67,7 +82,16 @@ fn instruction_set() -> &'static str {
     }
 }
 
-#[cfg(not(target_arch = "x86_64"))]
+/// burn's matrix product has kernels of its own for processors that compute in f16.
+#[cfg(target_arch = "aarch64")]
+fn instruction_set() -> &'static str {
+    match std::arch::is_aarch64_feature_detected!("fp16") {
+        true => "neon_fp16",
+        false => "neon",
+    }
+}
+
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 fn instruction_set() -> &'static str {
     std::env::consts::ARCH
 }
@@ -160,6 +184,30 @@ mod tests {
         check(&elf(3, b"GNU\0", &[1, 2, 3, 4])[..130], None);
         check(b"#!/bin/sh", None);
         check(b"", None);
+    }
+
+    #[test]
+    fn processors_are_named_by_their_model_or_their_cores() {
+        let x86 = "model\t\t: 85\nmodel name\t: Intel(R) Xeon(R)  CPU @ 2.00GHz\n\n".repeat(2);
+        assert_eq!(
+            name_in(&x86).as_deref(),
+            Some("Intel(R) Xeon(R) CPU @ 2.00GHz")
+        );
+        let arm = |first_line: &str, parts: &[&str]| {
+            let core = |part: &&str| {
+                format!("{first_line}\nCPU implementer\t: 0x41\nCPU part\t: {part}\n\n")
+            };
+            name_in(&parts.iter().map(core).collect::<String>())
+        };
+        assert_eq!(
+            arm("", &["0xd4f", "0xd4f"]).as_deref(),
+            Some("ARM 0x41:0xd4f")
+        );
+        let name = "model name\t: ARMv8 Processor rev 1 (v8l)";
+        assert_eq!(arm(name, &["0xd42"]).as_deref(), Some("ARM 0x41:0xd42"));
+        let mixed = arm("", &["0xd87", "0xd85", "0xd87"]);
+        assert_eq!(mixed.as_deref(), Some("ARM 0x41:0xd85+0x41:0xd87"));
+        assert_eq!(name_in(""), None);
     }
 
     #[test]
