@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use nix::unistd::{SysconfVar, sysconf};
 use tokio::process::Command;
 
 /// The binary of the running process, even if its file was replaced by an upgrade. An executor of another version would not understand the
@@ -49,8 +50,7 @@ impl Launch {
             .arg0("bonfire")
             .args(&self.args)
             // By default, glibc returns the memory of large tensors to the system and allocates it again in each step. With these settings
-            // it keeps the memory, and the executor returns it between trials. Also enables huge pages.
-            .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
+            // it keeps the memory, and the executor returns it between trials.
             .env("MALLOC_TRIM_THRESHOLD_", "1000000000000")
             .env("MALLOC_MMAP_MAX_", "0")
             .env(THREADS_VARIABLE, self.threads.to_string())
@@ -62,6 +62,11 @@ impl Launch {
             .stderr(Stdio::piped())
             .process_group(0)
             .kill_on_drop(true);
+        // glibc then asks for huge pages, and grows the heap by whole ones. With pages of 4 KiB they have 2 MiB, but with the 16 or 64 KiB
+        // of some systems on ARM they have 32 or 512 MiB, which would count against `resources.memory`.
+        if sysconf(SysconfVar::PAGE_SIZE) == Ok(Some(4_096)) {
+            command.env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
+        }
         if bonfire_engine::HAS_GPU && std::env::var_os("XDG_RUNTIME_DIR").is_none() {
             // If it is not set, graphics drivers print a warning for each trial.
             command.env("XDG_RUNTIME_DIR", std::env::temp_dir());
