@@ -11,11 +11,12 @@ use bonfire_engine::CudaGpu;
 /// A header or a folder from each of the packages that kernels include.
 const HEADERS: [&str; 3] = ["cuda_runtime.h", "crt/mma.h", "cuda/std"];
 /// Where a toolkit has its libraries and headers: as NVIDIA, conda or Debian installs it, or as a wheel of CUDA 13.
-const LAYOUTS: [(&str, &str); 5] = [
+const LAYOUTS: [(&str, &str); 6] = [
     ("lib64", "include"),
     ("targets/x86_64-linux/lib", "targets/x86_64-linux/include"),
     ("targets/sbsa-linux/lib", "targets/sbsa-linux/include"),
     ("lib/x86_64-linux-gnu", "include"),
+    ("lib/aarch64-linux-gnu", "include"),
     ("lib", "include"),
 ];
 
@@ -194,6 +195,20 @@ mod tests {
         for missing in 0..files.len() {
             let rest = [&files[..missing], &files[missing + 1..]].concat();
             assert_eq!(version(&rest), None, "{}", files[missing]);
+        }
+    }
+
+    #[test]
+    fn debians_toolkit_is_found_on_x86_and_on_arm() {
+        for processor in ["x86_64", "aarch64"] {
+            let root = folder_with(&[
+                &format!("lib/{processor}-linux-gnu/libnvrtc.so.12"),
+                &format!("lib/{processor}-linux-gnu/libnvrtc-builtins.so.12.4"),
+                "include/cuda_runtime.h",
+                "include/crt/mma.h",
+                "include/cuda/std",
+            ]);
+            assert_eq!(in_folder(root.path()).unwrap().version, (12, 4));
         }
     }
 
