@@ -2,6 +2,7 @@
 //! each library numbers GPUs in its own way.
 
 mod amd;
+mod cache;
 pub mod check;
 mod found;
 mod monitor;

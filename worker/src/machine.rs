@@ -16,7 +16,7 @@ use std::path::Path;
 
 use bonfire_domain::order::SlotInfo;
 use bonfire_domain::placement::CPU;
-use nix::sys::statfs::{Statfs, statfs};
+use nix::sys::statfs::statfs;
 
 use self::slurm::SlurmJob;
 
@@ -42,11 +42,14 @@ pub fn cores() -> usize {
 
 /// Whether other machines may use this folder, too. Locks on network file systems often only hold within one machine.
 pub fn may_be_shared(folder: &Path) -> bool {
+    SlurmJob::current().is_some() || is_on(folder, &NETWORK_FILE_SYSTEMS)
+}
+
+/// Whether a folder is on a file system with one of these type numbers, or will be when it is created.
+pub(crate) fn is_on(folder: &Path, types: &[u32]) -> bool {
     let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
     let found = folder.ancestors().find_map(|path| statfs(path).ok());
-    let is_network =
-        |found: Statfs| NETWORK_FILE_SYSTEMS.contains(&(found.filesystem_type().0 as u32));
-    SlurmJob::current().is_some() || found.is_some_and(is_network)
+    found.is_some_and(|found| types.contains(&(found.filesystem_type().0 as u32)))
 }
 
 /// A random number from the operating system, which can be part of a secret.

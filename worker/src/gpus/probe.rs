@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::task::GpuTask;
 use super::toolkit::{self, Toolkit};
-use super::{Gpu, variables};
+use super::{Gpu, cache, variables};
 use crate::protocol::frames::LocalGpu;
 
 /// How built-in models use a GPU, and whether it computes in bf16; or why they cannot.
@@ -100,7 +100,8 @@ impl Probe {
             let mut libraries = links.join("lib").display().to_string();
             let others = std::env::var("LD_LIBRARY_PATH").ok();
             libraries.extend(others.filter(|o| !o.is_empty()).map(|o| format!(":{o}")));
-            let mut variables = self.cache_variables(&format!("nvrtc-{major}.{minor}"));
+            let folder = cache::folder_for_database(&self.folder);
+            let mut variables = cache_variables(&folder.join(format!("nvrtc-{major}.{minor}")));
             variables.extend(selection.iter().cloned());
             variables.push(("CUDA_PATH".to_owned(), links.display().to_string()));
             variables.push(("LD_LIBRARY_PATH".to_owned(), libraries));
@@ -128,18 +129,17 @@ impl Probe {
         let local = LocalGpu {
             device: DeviceSpec::Gpu(Some(number)),
             numerics: format!("{} (Vulkan with {})", vulkan.name, vulkan.driver.trim()),
-            variables: self.cache_variables("vulkan"),
+            variables: cache_variables(&self.folder.join("vulkan")),
         };
         run_test(local, false).await
     }
+}
 
-    /// Makes the tensor library and the drivers keep compiled kernels in a folder of the worker. Each compiler needs its own.
-    fn cache_variables(&self, compiler: &str) -> Vec<(String, String)> {
-        let folder = self.folder.join(compiler);
-        let _ = std::fs::create_dir_all(&folder); // without it, each trial compiles its kernels
-        let variable = |name: &str| (name.to_owned(), folder.display().to_string());
-        ["XDG_CACHE_HOME", "CUDA_CACHE_PATH"].map(variable).into()
-    }
+/// Makes the tensor library and the drivers keep compiled kernels in a folder. Each compiler needs its own.
+fn cache_variables(folder: &Path) -> Vec<(String, String)> {
+    let _ = std::fs::create_dir_all(folder); // without it, each trial compiles its kernels
+    let variable = |name: &str| (name.to_owned(), folder.display().to_string());
+    ["XDG_CACHE_HOME", "CUDA_CACHE_PATH"].map(variable).into()
 }
 
 /// `has_bf16`: the answer if the GPU is too full for the test. It is offered then, since its memory may be free later.

@@ -1,0 +1,88 @@
+//! Where CUDA's compiled kernels are kept. The tensor library stores them in a database that does not open on a network file system, and
+//! then compiles them again in each attempt, without an error.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use crate::machine::is_on;
+
+/// The type numbers of the file systems that the database refuses: NFS, Lustre, Ceph, CIFS, SMB2, 9p, OpenAFS, GFS2, OCFS2, Coda and NCP.
+///
+/// Source: `filesystem_magic_allows_shared_wal` of `turso_core` 0.8.3.
+const REFUSED: [u32; 11] = [
+    0x6969,
+    0x0BD0_0BD0,
+    0x00C3_6400,
+    0xFF53_4D42,
+    0xFE53_4D42,
+    0x0102_1997,
+    0x5346_414F,
+    0x0116_1970,
+    0x7461_636F,
+    0x7375_7245,
+    0x564C,
+];
+
+/// Only the owner may enter.
+const PRIVATE: u32 = 0o700;
+
+/// The worker's own folder for kernels, or else one on this machine, which the workers of one user share.
+pub(super) fn folder_for_database(own: &Path) -> PathBuf {
+    if !is_on(own, &REFUSED) {
+        return own.to_owned();
+    }
+    let places = [std::env::temp_dir(), "/tmp".into(), "/var/tmp".into()];
+    let mut local = places.iter().filter(|place| !is_on(place, &REFUSED));
+    let found = local.find_map(|place| private_folder(place, user()?));
+    found.unwrap_or_else(|| {
+        tracing::warn!(
+            "{} is on a network file system, so each attempt compiles its kernels again; set TMPDIR to a folder on this machine",
+            own.display()
+        );
+        own.to_owned()
+    })
+}
+
+fn user() -> Option<u32> {
+    Some(fs::metadata("/proc/self").ok()?.uid())
+}
+
+/// Creates or finds the folder of a user. `None` if something else has its name: trials would run the kernels that are there.
+fn private_folder(place: &Path, user: u32) -> Option<PathBuf> {
+    let folder = std::path::absolute(place.join(format!("bonfire-kernels-{user}"))).ok()?;
+    let _ = DirBuilder::new().mode(PRIVATE).create(&folder); // it may exist
+    let found = fs::symlink_metadata(&folder).ok()?;
+    if !found.is_dir() || found.uid() != user {
+        return None;
+    }
+    // If it was cleaned away under a running worker, the tensor library has created it again, with the usual mode.
+    fs::set_permissions(&folder, Permissions::from_mode(PRIVATE)).ok()?;
+    Some(folder)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_folder_is_private_and_found_again() {
+        let (place, user) = (tempfile::tempdir().unwrap(), user().unwrap());
+        let folder = private_folder(place.path(), user).unwrap();
+        fs::write(folder.join("kernel"), "").unwrap();
+        fs::set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
+        let again = private_folder(place.path(), user).unwrap();
+        assert!(again.join("kernel").exists());
+        assert_eq!(again.metadata().unwrap().mode() & 0o777, PRIVATE);
+    }
+
+    #[test]
+    fn neither_a_link_nor_the_folder_of_another_user_is_taken() {
+        let (place, user) = (tempfile::tempdir().unwrap(), user().unwrap());
+        assert_eq!(private_folder(place.path(), user + 1), None);
+        let link = place.path().join(format!("bonfire-kernels-{user}"));
+        std::os::unix::fs::symlink(place.path(), link).unwrap();
+        assert_eq!(private_folder(place.path(), user), None);
+    }
+}
