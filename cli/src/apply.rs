@@ -140,7 +140,7 @@ pub async fn validate(global: &Global, args: &Validate) -> Outcome {
         File::Sweep(file) => {
             spec::warn(&file);
             if let Some(dataset) = check_data(global, &file).await? {
-                show_memory(&file, &dataset);
+                show_memory(&dataset);
             }
             print_valid(args, &file.spec.resolved())
         }

@@ -33,6 +33,7 @@ from tiny_networks import (
     picture,
     published_weights,
     read_weights,
+    write_bert,
     write_task,
 )
 from waiting import wait_until
@@ -332,6 +333,18 @@ def test_the_hub_is_asked_once_and_only_by_the_command(here):
     here.run("model", "card", "tiny", "card.md")
     card = (here.path / "card.md").read_text()
     assert "cc0-1.0" in card and f"{server.url}/ann/tiny/tree/{COMMIT}" in card
+
+
+def test_validate_estimates_the_memory_on_a_gpu_and_refuses_nothing(here):
+    spec = here.spec("bert", text={"column": "text", "context": 512})
+    large = write_bert(here.path / "large", full_size=True)
+    validate = ["validate", spec, f"--set=model.name={large}", "--set=data.batch=64"]
+    assert "of memory" not in here.run(*validate)
+    validate += ["--set=resources.gpu=1", "--set=resources.gpu_memory=40GiB"]
+    printed = here.run(*validate)
+    assert "GiB of memory on each GPU if a text fills data.text.context" in printed
+    assert "but resources.gpu_memory is 40.0 GiB; raise train.virtual_shards" in printed
+    assert "warning" not in here.run(*validate, "--set=train.virtual_shards=4")
 
 
 def test_what_cannot_work_is_refused_before_it_starts(here):

@@ -19,6 +19,8 @@ pub struct DatasetSummary {
     pub columns: Vec<Column>,
     pub rows: u64,
     pub bytes: u64,
+    /// What a trial needs, if there is an estimate.
+    pub memory: Option<String>,
 }
 
 /// Checks a spec against its data in files or in the fleet. `None` if there is no data, or no fleet to ask.
@@ -57,6 +59,7 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
                 &summary.sample,
             ));
             DatasetSummary {
+                memory: describe_memory(&file.spec, &summary.columns, summary.rows_expected),
                 columns: summary.columns,
                 rows: summary.rows_expected,
                 bytes: summary.bytes,
@@ -71,6 +74,7 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
             admit(global, file, Table::Version(&manifest)).await?;
             notices(findings::label_note(&file.spec, &manifest.columns, &[]).as_slice());
             DatasetSummary {
+                memory: describe_memory(&file.spec, &manifest.columns, manifest.rows),
                 rows: manifest.rows,
                 bytes: total_bytes(&manifest),
                 columns: manifest.columns,
@@ -93,8 +97,8 @@ async fn admit(global: &Global, file: &SpecFile, training: Table<'_>) -> Result<
 }
 
 /// Says how much memory a trial needs, if there is an estimate.
-pub fn show_memory(file: &SpecFile, dataset: &DatasetSummary) {
-    if let Some(memory) = describe_memory(&file.spec, &dataset.columns, dataset.rows) {
+pub fn show_memory(dataset: &DatasetSummary) {
+    if let Some(memory) = &dataset.memory {
         note(&format!("a trial needs {memory}"));
     }
 }

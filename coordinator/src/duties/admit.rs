@@ -3,6 +3,7 @@
 use bonfire_domain::Digest;
 use bonfire_domain::admit::{Admitted, Data, Stage, Workers, data_files_problems};
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
+use bonfire_domain::placement::smallest_gpu;
 use bonfire_domain::spec::{Problem, Spec};
 use tokio::task::spawn_blocking;
 
@@ -28,12 +29,15 @@ pub(crate) async fn admit(
             .leader
             .iter()
             .flat_map(|leader| leader.away_workers(view.cluster));
-        let workers = workers
-            .chain(away)
-            .map(|info| (info.memory, info.numerics.as_str()));
+        let all = Vec::from_iter(workers.chain(away));
+        let sizes = all.iter().map(|info| (info.memory, info.numerics.as_str()));
+        let gpus = all
+            .iter()
+            .filter_map(|w| smallest_gpu(&spec, &w.labels, w.memory, &w.slots));
+        let workers = Workers::new(sizes, has_pools).with_gpus(gpus);
         let manifests = [dataset, valid].map(|version| text(version).map(str::to_owned));
         let problems = data_files_problems(&spec, view.cluster.library());
-        (spec, problems, manifests, Workers::new(workers, has_pools))
+        (spec, problems, manifests, workers)
     });
     let (spec, problems, manifests, workers) = read.await?;
     if !problems.is_empty() {

@@ -68,6 +68,8 @@ pub struct Workers {
     memory_bytes_max: Option<u64>,
     /// Their numerics classes.
     classes: Vec<String>,
+    /// The memory of the smallest GPU that the sweep can get.
+    gpu_bytes_min: Option<u64>,
 }
 
 /// A spec with which a sweep may run.
@@ -115,6 +117,16 @@ impl Workers {
         Workers {
             memory_bytes_max: sizes.iter().copied().max().filter(|_| !sizes.contains(&0)),
             classes: classes.into_iter().map(str::to_owned).collect(),
+            gpu_bytes_min: None,
+        }
+    }
+
+    /// - `sizes`: the memory of the GPUs that the sweep can get, from [`crate::placement::smallest_gpu`].
+    #[must_use]
+    pub fn with_gpus(self, sizes: impl Iterator<Item = u64>) -> Workers {
+        Workers {
+            gpu_bytes_min: sizes.min(),
+            ..self
         }
     }
 }
@@ -222,6 +234,12 @@ fn judge(spec: &Spec, data: Option<Data<'_>>, workers: &Workers) -> (Vec<Problem
         Ok(warning) => warnings.extend(warning),
         Err(problem) => problems.push(problem),
     }
+    warnings.extend(memory::gpu_warning(
+        spec,
+        columns,
+        rows.count(),
+        workers.gpu_bytes_min,
+    ));
     (problems, warnings)
 }
 

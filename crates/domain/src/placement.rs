@@ -26,7 +26,7 @@ use room::{Free, Kind, Rules, kinds, lack_of_device, members_in_memory};
 
 pub use gpu::{
     GPU_MEMORY, GPU_MODEL, GpuSupport, describe_gpu, is_gpu_label, is_mig_slice, numerics_class,
-    trains_on_gpu,
+    smallest_gpu, trains_on_gpu,
 };
 pub use load::{Load, Place};
 pub use needs::Needs;

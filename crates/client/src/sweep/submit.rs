@@ -8,6 +8,7 @@ use std::path::Path;
 use bonfire_domain::admit::{Admitted, Data, Notices, Stage, Workers, admit, own_warnings};
 use bonfire_domain::dataset::{Column, DatasetManifest, parse_version};
 use bonfire_domain::origin::Origin;
+use bonfire_domain::placement::smallest_gpu;
 use bonfire_domain::spec::{ColumnKind, Problem, Spec};
 use bonfire_domain::validate::Rows;
 use bonfire_domain::view::FleetDocument;
@@ -114,7 +115,8 @@ pub async fn prepare(
         data.dataset = format!("{name}@{}", manifest.version.short());
     }
     let data = Data::of(&manifest, valid_manifest.as_ref());
-    let mut admitted = admit_file(file, &spec, Some(data), &workers(client, own_class).await?)?;
+    let workers = workers(client, &spec, own_class).await?;
+    let mut admitted = admit_file(file, &spec, Some(data), &workers)?;
     fit_rows_version(&client.fleet, &mut admitted).await?;
     // If the rows are damaged, the trials say so, with the remedy.
     let found = findings::of_dataset(client, &spec, &manifest, valid_manifest.as_ref()).await;
@@ -214,19 +216,21 @@ async fn fit_rows_version(fleet: &Fleet, admitted: &mut Admitted) -> Result<(), 
 }
 
 /// The workers of the fleet.
-async fn workers(client: &Client, own_class: Option<fn() -> String>) -> Result<Workers, Error> {
+async fn workers(
+    client: &Client,
+    spec: &Spec,
+    own_class: Option<fn() -> String>,
+) -> Result<Workers, Error> {
     let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
-    let joined = fleet
-        .workers
-        .iter()
-        .chain(&fleet.away)
-        .map(|w| (w.memory, w.numerics.as_str()));
+    let known = || fleet.workers.iter().chain(&fleet.away);
+    let joined = known().map(|w| (w.memory, w.numerics.as_str()));
+    let gpus = known().filter_map(|w| smallest_gpu(spec, &w.labels, w.memory, &w.devices));
     // The workers of this process may not have joined yet. Only their processor is known then, and not their memory.
     let own = own_class
         .filter(|_| fleet.workers.is_empty())
         .map(|class| class());
     let all = joined.chain(own.as_deref().map(|class| (0, class)));
-    Ok(Workers::new(all, !fleet.pools.is_empty()))
+    Ok(Workers::new(all, !fleet.pools.is_empty()).with_gpus(gpus))
 }
 
 /// Checks that the files of a spec do not replace a feature view, or a dataset with its own source.

@@ -2,7 +2,7 @@
 
 use crate::dataset::Column;
 use crate::spec::{Problem, Spec};
-use crate::validate::memory;
+use crate::validate::{complete, memory};
 
 /// A trial may need this many times its estimate, for example while a worker joins.
 const PEAK_FACTOR: f64 = 1.2;
@@ -19,7 +19,49 @@ pub fn describe_memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<Str
         true => "GPU",
         false => "worker",
     };
-    Some(format!("about {size} of memory on each {holder}"))
+    let texts = longest_texts(spec, columns, rows);
+    Some(format!("about {size} of memory on each {holder}{texts}"))
+}
+
+/// Returns a warning if a trial may not fit into a GPU. It is never refused: its texts may be short, and larger GPUs may come.
+///
+/// - `gpu_bytes`: the memory of the smallest GPU that it can get, if one is known.
+pub(super) fn gpu_warning(
+    spec: &Spec,
+    columns: &[Column],
+    rows: u64,
+    gpu_bytes: Option<u64>,
+) -> Option<String> {
+    if spec.resources.gpu == 0.0 {
+        return None;
+    }
+    let (bytes, whose) = match gpu_bytes {
+        Some(bytes) => (bytes, "it can get a GPU with"),
+        None => (spec.resources.gpu_memory?, "resources.gpu_memory is"),
+    };
+    let (_, largest) = memory(spec, columns, rows)?;
+    let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
+    (peak > bytes).then(|| {
+        format!(
+            "a trial may need up to {} of GPU memory{}, but {whose} {}; raise train.virtual_shards to compute fewer rows at a time, or resources.gpu_memory to get larger GPUs",
+            size_text(peak),
+            longest_texts(spec, columns, rows),
+            size_text(bytes)
+        )
+    })
+}
+
+/// The condition of the estimate for a pretrained network of texts, whose batches are only as wide as their longest text.
+fn longest_texts(spec: &Spec, columns: &[Column], rows: u64) -> &'static str {
+    let has_texts = || {
+        complete(spec, columns, rows)
+            .data
+            .is_some_and(|data| data.text.is_some())
+    };
+    match spec.model.trains_body() && has_texts() {
+        true => " if a text fills data.text.context",
+        false => "",
+    }
 }
 
 /// Returns a warning if a trial may not fit.

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::id::Digest;
+use crate::placement::{GpuSupport, describe_gpu, smallest_gpu};
 use crate::spec::check;
 
 const SPEC: &str = "kind: sweep\nversion: 1\nname: a\ntask: classification\ndata: { dataset: d, label: y }\n\
@@ -132,6 +133,39 @@ fn a_model_must_fit_into_its_limit_and_into_the_largest_worker() {
     check(&[64], false, "resources.gpu=1", Ok(&[]));
     let limit = "resources.memory=128MiB";
     check(&[], true, limit, Err(&["resources.memory is 128.0 MiB"]));
+}
+
+#[test]
+fn a_model_that_may_not_fit_into_a_gpu_only_gets_a_warning() {
+    let check = |sizes: &[u64], setting, expected| {
+        let (mut labels, mut devices) = (std::collections::BTreeMap::new(), Vec::new());
+        let support = GpuSupport {
+            numerics: Some("a GPU".to_owned()),
+            ..GpuSupport::default()
+        };
+        for (number, mib) in sizes.iter().enumerate() {
+            let device = format!("cuda:{number}");
+            labels.extend(support.labels(&device));
+            labels.extend(describe_gpu(&device, None, Some(mib * MIB)));
+            devices.push(device);
+        }
+        let settings = [LARGE, "resources.gpu=1", setting];
+        let smallest = smallest_gpu(&spec(&settings), &labels, 0, &devices);
+        let workers = Workers::default().with_gpus(smallest.into_iter());
+        check_with(&workers, &Stage::Written, &settings, Ok(expected));
+    };
+    let (small, low) = (
+        ["it can get a GPU with 128.0 MiB"],
+        ["gpu_memory is 200.0 MiB"],
+    );
+    check(&[4_096, 128], "", &small);
+    check(&[4_096], "", &[]);
+    check(&[], "", &[]);
+    // The small one is ruled out.
+    check(&[4_096, 128], "resources.gpu_memory=200MiB", &[]);
+    check(&[4_096, 128], "train.device=cuda:0", &[]);
+    check(&[128], "resources.labels={ rack: b }", &[]);
+    check(&[], "resources.gpu_memory=200MiB", &low);
 }
 
 #[test]

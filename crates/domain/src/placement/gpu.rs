@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Skip;
+use super::room::is_wanted;
+use super::{Skip, check_fit};
 use crate::id::Slot;
 use crate::numerics;
 use crate::order::WorkerInfo;
@@ -78,6 +79,21 @@ fn memory(labels: &BTreeMap<String, String>, device: &str) -> Option<u64> {
         .map(|size| parse_bytes(&size.replace(' ', "")))
         .min()??;
     u64::try_from(least).ok()
+}
+
+/// The memory of the smallest GPU that a built-in model can get from a worker. The arguments are those of [`check_fit`].
+pub fn smallest_gpu(
+    spec: &Spec,
+    labels: &BTreeMap<String, String>,
+    worker_bytes: u64,
+    devices: &[impl AsRef<str>],
+) -> Option<u64> {
+    if !trains_on_gpu(spec) || check_fit(spec, labels, worker_bytes, devices).is_err() {
+        return None;
+    }
+    let fits = |device: &&str| is_wanted(spec, device) && check(spec, labels, device).is_ok();
+    let gpus = devices.iter().map(AsRef::as_ref).filter(fits);
+    gpus.filter_map(|device| memory(labels, device)).min()
 }
 
 /// Whether a label describes one GPU.

@@ -206,7 +206,7 @@ fn slots_of_device(devices: &[impl AsRef<str>], first: usize) -> Unit {
 }
 
 /// Whether a spec asks for this device, or for any of its sort.
-fn is_wanted(spec: &Spec, device: &str) -> bool {
+pub(super) fn is_wanted(spec: &Spec, device: &str) -> bool {
     let gpu = spec.resources.gpu;
     // Programs cannot use GPUs that only the tensor library has found. A process that has a MIG slice sees no other GPU.
     if (device.starts_with("gpu:") && spec.program.is_some()) || (gpu > 1.0 && is_mig_slice(device))

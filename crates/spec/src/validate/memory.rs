@@ -1,10 +1,13 @@
 //! Estimates the memory that a trial of a built-in network needs on each of its workers.
 
+mod pretrained;
+
+use self::pretrained::Body;
 use super::complete;
 use super::cost::{random_trials, weights};
 use super::layers::expected_shape;
 use crate::dataset::{Column, InputShape};
-use crate::spec::{OptimizerKind, Problem, Spec};
+use crate::spec::{OptimizerKind, Precision, Problem, Spec};
 
 /// The bytes of an f32.
 const VALUE_BYTES: f64 = 4.0;
@@ -12,6 +15,12 @@ const VALUE_BYTES: f64 = 4.0;
 const PROCESS_BYTES: f64 = 32.0 * 1_048_576.0;
 /// For each output of a layer, training also keeps those of its normalisation and activation, and their gradients.
 const OUTPUT_COPIES: f64 = 4.0;
+/// What a pretrained network takes on a GPU whatever its size: the driver's context, and the pieces of unfolded images.
+const GPU_PROCESS_BYTES: f64 = 768.0 * 1_048_576.0;
+/// Number of tensors of the largest size that a layer has at once while it computes.
+const WORKING_TENSORS: f64 = 4.0;
+/// A GPU's allocator takes this many times the bytes of the tensors.
+const GPU_ALLOCATOR_FACTOR: f64 = 1.1;
 /// A coordinator accepts checkpoints up to this size.
 const CHECKPOINT_GIB_MAX: f64 = 2_048.0;
 
@@ -24,7 +33,8 @@ pub struct Memory {
     pub parameters: u64,
 }
 
-/// The memory of the smallest and of the largest among some random trials. `None` for programs, trees, and custom or pretrained models.
+/// The memory of the smallest and of the largest among some random trials. `None` for programs, trees, custom models, and
+/// pretrained ones on the CPU.
 pub fn memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<(Memory, Memory)> {
     if spec.allows_any_names() {
         return None;
@@ -32,7 +42,10 @@ pub fn memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<(Memory, Mem
     let trials = random_trials(&complete(spec, columns, rows));
     let of_trial = |trial: &Spec| {
         let (input, outputs) = expected_shape(trial.data.as_ref()?, trial.task?, columns);
-        estimate(trial, &input, outputs)
+        match trial.model.is_pretrained() {
+            true => estimate_pretrained(trial, outputs),
+            false => estimate(trial, &input, outputs),
+        }
     };
     let all: Vec<Memory> = trials.iter().map(of_trial).collect::<Option<_>>()?;
     Some((*all.iter().min()?, *all.iter().max()?))
@@ -57,13 +70,8 @@ fn estimate(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Memory> {
     let parameters: f64 = layers.iter().map(weights).sum();
     let models = f64::from(spec.data.as_ref()?.split.models());
     let state = models * (1.0 + states(spec));
-    let mut copies = state + 1.0;
+    let mut copies = state + gradients(spec);
     let shards = spec.virtual_shards();
-    if shards > 1 {
-        // The sums of subtrees that wait for their siblings.
-        let own = shards.div_ceil(spec.resources.min_workers().max(1).into());
-        copies += f64::from(own.next_power_of_two().ilog2().max(1));
-    }
     if spec.train.strategy.is_some() {
         copies += 2.0 * models + 2.0; // start of the round and outer velocity; a copy's values and their change
     }
@@ -80,6 +88,51 @@ fn estimate(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Memory> {
         bytes_expected: (PROCESS_BYTES + values * VALUE_BYTES) as u64,
         parameters: parameters as u64,
     })
+}
+
+/// `None` on the CPU, and before the network's files are read.
+fn estimate_pretrained(spec: &Spec, outputs: u64) -> Option<Memory> {
+    let network = spec.model.network().filter(|_| spec.resources.gpu > 0.0)?;
+    let (data, is_head) = (spec.data.as_ref()?, spec.model.is_head());
+    let precision = match is_head {
+        true => network.precision(),
+        false => spec.train.precision,
+    };
+    let body = Body::of(&network.architecture, data, precision)?;
+    let head = (f64::from(network.architecture.features()) + 1.0) * outputs as f64;
+    let parameters = body.parameters + head;
+    let rounded = if precision == Precision::F32 {
+        0.0
+    } else {
+        0.5
+    };
+    let working = WORKING_TENSORS * body.largest_bytes;
+    let (copies_min, copies, of_pass) = if is_head {
+        (1.0, 1.0 + rounded, body.rows_at_once * working)
+    } else {
+        let models = f64::from(data.split.models());
+        let state = models * (1.0 + states(spec));
+        // Each model also has a learning rate for each parameter. A gradient is computed in parts, and then copied into one vector.
+        let copies = state + models + gradients(spec) + 1.0 + rounded;
+        let of_pass = spec.rows_per_pass() as f64 * (body.kept_bytes + working);
+        (state + 1.0, copies, of_pass)
+    };
+    let tensors = copies * parameters * VALUE_BYTES + of_pass;
+    Some(Memory {
+        bytes_min: (copies_min * parameters * VALUE_BYTES) as u64,
+        bytes_expected: (GPU_PROCESS_BYTES + GPU_ALLOCATOR_FACTOR * tensors) as u64,
+        parameters: parameters as u64,
+    })
+}
+
+/// Number of gradients that a worker has at once: that of a virtual shard, and the sums of subtrees that wait for their siblings.
+fn gradients(spec: &Spec) -> f64 {
+    let shards = spec.virtual_shards();
+    if shards <= 1 {
+        return 1.0;
+    }
+    let own = shards.div_ceil(spec.resources.min_workers().max(1).into());
+    1.0 + f64::from(own.next_power_of_two().ilog2().max(1))
 }
 
 /// Number of values that the optimiser keeps for each parameter.
