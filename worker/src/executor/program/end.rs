@@ -64,6 +64,7 @@ impl Run<'_> {
         }
         let lines = self.started.child.finish_log();
         self.store_the_rest(&status, stop.as_ref());
+        self.started.child.finish_container();
         let end = match stop {
             Some(_) if self.is_at_rung && self.trial.requested_end().is_none() => {
                 AttemptEnd::Reached

@@ -140,12 +140,19 @@ impl Child {
         }
     }
 
-    /// Kills them, and removes the container.
+    /// Kills them.
     pub fn kill_rest(&mut self) {
-        if let Some(container) = &mut self.container {
-            container.remove(|| self.has_ended.load(Ordering::Acquire));
+        match &mut self.container {
+            Some(container) => container.kill(),
+            None => kill_descendants(),
         }
-        kill_descendants();
+    }
+
+    /// Waits until the container is removed, which may take long. Must be called after [`Child::kill_rest`].
+    pub fn finish_container(&self) {
+        if let Some(container) = &self.container {
+            container.finish(|| self.has_ended.load(Ordering::Acquire));
+        }
     }
 
     /// Corrects the result of [`decide_end`] by what is known about a container.

@@ -24,6 +24,8 @@ use crate::protocol::runtime::Runtime;
 const START_MAX: Duration = Duration::from_secs(900);
 /// Time for killed processes to end, and for the engine to remove their container by itself.
 const END_MAX: Duration = Duration::from_secs(10);
+/// The file with the output of the engine's command.
+const MESSAGES: &str = "engine";
 /// What a pipe takes at least.
 const PIPE_BYTES: usize = 4_096;
 /// The start of the line with which `start.sh` reports a home that it cannot read.
@@ -36,13 +38,16 @@ pub struct Running {
     memory_bytes_max: Option<u64>,
     /// The container ends when this is closed.
     orders: Option<File>,
+    /// Keeps the output from ending before the launcher has opened it.
+    output: Option<File>,
     notes: Notes,
     began: Instant,
     is_given_up: bool,
 }
 
 impl Running {
-    /// Prepares for the launcher. Returns also the pipe for the program's output.
+    /// Prepares for the launcher. Returns also the output of the program, and where the engine's command must write. If that shared the
+    /// pipe, the last lines, and with them the last checkpoint, would wait for the engine.
     ///
     /// - `secrets`: variables that only the launcher gets. A shell must allow their names.
     pub fn prepare(
@@ -60,7 +65,7 @@ impl Running {
             both_ends.read(true).write(true);
             both_ends.custom_flags(libc::O_NONBLOCK).open(path)
         };
-        let (mut orders, _output) = (make_pipe("orders")?, make_pipe("output")?);
+        let (mut orders, output) = (make_pipe("orders")?, make_pipe("output")?);
         let line = exports(secrets);
         if line.len() > PIPE_BYTES {
             // If that is too much, the write fails.
@@ -70,12 +75,13 @@ impl Running {
         let written = orders.write_all(line.as_bytes());
         written.map_err(|_| io::Error::other("the secrets are too long for a pipe"))?;
         let reader = File::open(folder.join("output"))?;
-        let writer = File::options().write(true).open(folder.join("output"))?;
+        let writer = File::create(folder.join(MESSAGES))?;
         let running = Running {
             runtime,
             spool: spool.to_owned(),
             memory_bytes_max,
             orders: Some(orders),
+            output: Some(output),
             notes: Notes::default(),
             began: Instant::now(),
             is_given_up: false,
@@ -126,7 +132,7 @@ impl Running {
         (self.notes.status.unwrap_or(killed), self.notes.has_oom_kill)
     }
 
-    /// Signals the program. After SIGKILL it counts as ended, and [`Running::remove`] does the rest.
+    /// Signals the program. After SIGKILL it counts as ended, and [`Running::kill`] does the rest.
     pub fn signal(&mut self, signal: Signal) {
         let can_be_asked = signal != Signal::SIGKILL && self.notes.has_program;
         let orders = self.orders.as_mut().filter(|_| can_be_asked);
@@ -138,38 +144,51 @@ impl Running {
         processes(&self.spool)
     }
 
-    /// Kills all its processes, and has the engine remove it. `is_gone`: whether the command that has started it has ended.
-    pub fn remove(&mut self, is_gone: impl Fn() -> bool) {
-        let wait = |is_done: &dyn Fn() -> bool| {
-            let began = Instant::now();
-            while !is_done() && began.elapsed() < END_MAX {
-                std::thread::sleep(CHECK_INTERVAL * 5);
-            }
-        };
-        wait(&|| {
+    /// Kills all its processes, and ends the launcher and the output. That does not wait for the engine, unless the container is paused.
+    pub fn kill(&mut self) {
+        wait_for(|| {
             let left = self.processes();
             for pid in &left {
                 tree::send(*pid, Signal::SIGKILL);
             }
             left.is_empty()
         });
-        self.orders = None;
-        wait(&is_gone);
-        if !is_gone() {
-            let name = Owner::of(self.spool.parent().unwrap_or(&self.spool)).name(&self.spool);
-            if let Err(error) = self.runtime.remove(&name) {
-                eprintln!("{error}; the worker removes the container later");
-            }
-        }
+        (self.orders, self.output) = (None, None);
+        let launcher = self.notes.launcher;
+        self.remove_unless(|| launcher.is_none_or(|pid| !is_launcher(pid, &self.spool)));
         // A signal to all its processes may end the program before the launcher has noted it.
         self.notes.is_stopped |= Notes::read(&self.spool).is_stopped;
+    }
+
+    /// Waits for the engine to remove the container, and logs its messages. `is_gone`: whether the engine's command has ended.
+    pub fn finish(&self, is_gone: impl Fn() -> bool) {
+        self.remove_unless(is_gone);
+        for line in self.messages().lines() {
+            eprintln!("{line}");
+        }
+    }
+
+    fn remove_unless(&self, is_done: impl Fn() -> bool) {
+        let name = Owner::of(self.spool.parent().unwrap_or(&self.spool)).name(&self.spool);
+        if !wait_for(is_done)
+            && let Err(error) = self.runtime.remove(&name)
+        {
+            eprintln!("{error}; the worker removes the container later");
+        }
+    }
+
+    /// What the engine's command has printed.
+    fn messages(&self) -> String {
+        let bytes = fs::read(launcher_folder(&self.spool).join(MESSAGES)).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 
     /// Corrects the end that follows from the status. `output`: the last lines.
     pub fn explain(&self, mut end: AttemptEnd, output: &[String]) -> AttemptEnd {
         let runtime = self.runtime.program();
         if self.notes.launcher.is_none() {
-            let error = output.join(" ");
+            let messages = self.messages();
+            let error = Vec::from_iter(messages.split_whitespace()).join(" ");
             return match error.contains("/bin/sh") {
                 true => failed(
                     Failure::Unusable,
@@ -199,6 +218,18 @@ impl Running {
     }
 }
 
+/// Returns whether the condition has come true in time.
+fn wait_for(is_done: impl Fn() -> bool) -> bool {
+    let began = Instant::now();
+    while !is_done() {
+        if began.elapsed() > END_MAX {
+            return false;
+        }
+        std::thread::sleep(CHECK_INTERVAL * 5);
+    }
+    true
+}
+
 /// One line for the launcher to evaluate.
 fn exports(variables: &[(&String, &String)]) -> String {
     let export = |(name, value): &(&String, &String)| {
@@ -222,7 +253,7 @@ mod tests {
         let spool = tempfile::tempdir().unwrap();
         let (name, value) = ("KEY".to_owned(), "a'\n$(b) \\\"".to_owned());
         let prepared = Running::prepare(Runtime::Podman, spool.path(), &[(&name, &value)], None);
-        let (mut running, (output, _writer)) = prepared.unwrap();
+        let (mut running, (output, _)) = prepared.unwrap();
         let mut launcher = Command::new("/bin/sh");
         launcher.args(["-c", &shortened(LAUNCHER), "sh"]);
         launcher.arg(launcher_folder(spool.path()));

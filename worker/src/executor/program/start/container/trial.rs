@@ -23,7 +23,7 @@ use crate::protocol::runtime::Engine;
 use crate::protocol::secrets::has_secret;
 use crate::protocol::spool::python_dir;
 
-/// The executor's side of a launcher, and the pipe for the program's output.
+/// See [`Running::prepare`].
 pub type Launcher = (Running, (PipeReader, PipeWriter));
 
 impl Launch<'_> {
