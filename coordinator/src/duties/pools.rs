@@ -210,10 +210,10 @@ impl Driver {
     fn receive(&mut self, pool: usize, reply: Reply) {
         if let Reply::Listed(Ok(jobs)) = &reply {
             for (job, state) in jobs {
-                if let JobState::Evicted(reason) = state {
-                    let (job, reason) = (job.clone(), reason.clone());
+                if let JobState::Evicted(eviction) = state {
+                    let (job, eviction) = (job.clone(), eviction.clone());
                     // If the queue is full, this eviction does not count.
-                    let input = leader::Input::JobEvicted { job, reason };
+                    let input = leader::Input::JobEvicted { job, eviction };
                     let _ = self.parts.app.try_send(Input::Leader(input));
                 }
             }

@@ -283,10 +283,10 @@ pub enum Command {
         members: Vec<(AttemptId, Place)>,
         at: WallMs,
     },
-    /// Says afterwards why an attempt has ended with its job: the cluster has ended that for what it used. A trial fails if this repeats.
+    /// Records that an attempt which has already ended was evicted with its job. Repeated evictions fail the trial.
     Evict {
         id: AttemptId,
-        reason: String,
+        eviction: crate::job::Eviction,
         at: WallMs,
     },
 }

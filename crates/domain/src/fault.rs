@@ -80,7 +80,7 @@ pub enum Failure {
     /// The user's program ended without an error, but never reported the objective.
     #[error("it ended without a value of the objective")]
     NoObjective,
-    /// Workers do not know this. See [`Command::Evict`](crate::command::Command::Evict).
+    /// Only the leader records this. See [`Command::Evict`](crate::command::Command::Evict).
     #[error("the cluster ended its job")]
     Evicted,
 }

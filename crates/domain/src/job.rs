@@ -14,6 +14,14 @@ pub const POD_MEMORY: &str = "BONFIRE_POD_MEMORY";
 /// The variable with a folder of shared memory that only the trials of this worker use.
 pub const POD_SHM: &str = "BONFIRE_POD_SHM";
 
+/// Why a cluster has ended a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Eviction {
+    pub reason: String,
+    /// Whether the job exceeded its own limit of disk or memory. Otherwise its trials may be innocent, as when others fill its node.
+    pub is_over_limit: bool,
+}
+
 /// A worker with less time than this takes no trial, unless its whole job is short.
 const START_MS: u64 = 30_000;
 /// While trials run, a worker waits at least this long for its coordinator, so that a restart costs no work.

@@ -130,8 +130,8 @@ pub enum JobState {
     /// It has ended by itself, or was cancelled or preempted.
     Ended,
     Failed(String),
-    /// The cluster has ended it for the disk, the memory or the time that it used. Its trials are told this reason.
-    Evicted(String),
+    /// The cluster has ended it for lack of disk or memory, or at its deadline. Its trials get the reason.
+    Evicted(crate::job::Eviction),
 }
 
 impl JobState {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use bonfire_domain::job::{POD_CPUS, POD_MEMORY, POD_SHM};
+use bonfire_domain::job::{Eviction, POD_CPUS, POD_MEMORY, POD_SHM};
 use bonfire_domain::pool::{ClusterError, JobState};
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ const JOB: &str = "bonfire-job";
 const GRACE_SECONDS: u32 = 130;
 /// If no coordinator deletes a Job that has ended, Kubernetes does after this time.
 const KEPT_SECONDS: u32 = 3_600;
-/// The reason with which the kubelet ends a pod that uses too much. A drain or a preemption deletes the pod instead.
+/// The kubelet's reason for ending a pod that exceeds a limit, or whose node is full. A drain or a preemption deletes the pod instead.
 const EVICTED: &str = "Evicted";
 /// Parts of the errors of an API server that restarts or is overloaded.
 const BUSY: [&str; 14] = [
@@ -224,7 +224,9 @@ fn has_own_shared_memory(spec: &Value) -> bool {
         let mut volumes = list(&spec["volumes"]).into_iter();
         volumes.any(|volume| volume["name"] == mount["name"] && volume["emptyDir"].is_object())
     };
+    let is_sidecar = |container: &Value| container["restartPolicy"] == "Always";
     spec["hostIPC"] != true
+        && !list(&spec["initContainers"]).iter().any(is_sidecar)
         && list(&spec["containers"]).len() == 1
         && mounts.iter().filter(is_on_it).all(is_of_pod)
 }
@@ -279,17 +281,25 @@ fn job_name(object: &Value) -> Option<&str> {
     object["metadata"]["labels"][JOB].as_str()
 }
 
-/// Why the cluster has ended a pod, if that was for what the pod used. `event`: the message of the event of its eviction.
-fn eviction(pod: &Value, template: &Value, event: Option<&str>) -> Option<String> {
+/// Why the kubelet has ended a pod, if that was for disk, memory or time. `event`: the message of the pod's event `Evicted`.
+fn eviction(pod: &Value, template: &Value, event: Option<&str>) -> Option<Eviction> {
+    // Autoscalers such as Karpenter write this event, too, when they drain a node. Unlike the kubelet, they delete the pod.
+    let event = event.filter(|_| pod["metadata"]["deletionTimestamp"].is_null());
     let status = &pod["status"];
     let is_for_use = status["reason"] == EVICTED || status["reason"] == "DeadlineExceeded";
     if let Some(message) = status["message"].as_str().filter(|_| is_for_use).or(event) {
-        return Some(format!("its pod was evicted: {}", message.trim()));
+        return Some(Eviction {
+            reason: format!("its pod was evicted: {}", message.trim()),
+            // The kubelet's messages for the limits of a container, a pod and a volume have both words; those for a full node do not.
+            is_over_limit: message.contains("exceed") && message.contains("limit"),
+        });
     }
     // The reason alone is also given if the kernel has only killed a trial, and the worker ends much later.
     let end = &worker_state(pod, template)?["terminated"];
-    (end["reason"] == "OOMKilled" && end["exitCode"] == 137)
-        .then(|| "its pod ran out of memory (OOMKilled)".to_owned())
+    (end["reason"] == "OOMKilled" && end["exitCode"] == 137).then(|| Eviction {
+        reason: "its pod ran out of memory (OOMKilled)".to_owned(),
+        is_over_limit: true,
+    })
 }
 
 /// A sidecar keeps a pod in the phase `Running` before and after its worker runs, so the worker's container counts first.

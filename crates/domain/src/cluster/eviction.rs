@@ -4,16 +4,19 @@ use super::{AttemptRecord, Cluster, Trial, TrialState};
 use crate::effect::Effect;
 use crate::fault::{AttemptEnd, Failure, LostCause, failed};
 use crate::id::{AttemptId, WallMs};
+use crate::job::Eviction;
 
-/// A trial fails at this many evictions since its last new checkpoint. It may be their cause, and would else get new jobs for ever.
-const EVICTIONS_MAX: usize = 3;
+/// A trial fails at this many evictions since its last new checkpoint, if the last job exceeded its own limit. It would do so again.
+const OVER_LIMIT_MAX: usize = 3;
+/// The same after any other eviction. The trial may be innocent, but it may also fill each node's disk, or need more time than a job has.
+const EVICTIONS_MAX: usize = 10;
 
 impl Cluster {
     /// See [`Command::Evict`](crate::command::Command::Evict). Repeating it changes nothing.
     pub(super) fn record_eviction(
         &mut self,
         id: AttemptId,
-        reason: String,
+        eviction: &Eviction,
         at: WallMs,
     ) -> Option<Vec<Effect>> {
         let attempt = id.attempt.without_member();
@@ -33,14 +36,19 @@ impl Cluster {
         ) {
             return None;
         }
-        *end = failed(Failure::Evicted, &reason);
+        let reason = &eviction.reason;
+        *end = failed(Failure::Evicted, reason);
+        let evictions_max = match eviction.is_over_limit {
+            true => OVER_LIMIT_MAX,
+            false => EVICTIONS_MAX,
+        };
         let evictions = trial.evictions_without_progress();
         // A trial that has started again meanwhile, or was paused, gets another chance.
-        if evictions < EVICTIONS_MAX || trial.state != TrialState::Pending {
+        if evictions < evictions_max || trial.state != TrialState::Pending {
             return None;
         }
         let reason = format!(
-            "the cluster ended {evictions} of its jobs before it saved a new checkpoint: give the pool's jobs more, or let their trials use less; the last time, {reason}"
+            "evicted {evictions} times without a new checkpoint: raise the resources in the pool's template, or save more often; the last time, {reason}"
         );
         trial.reason = Some(reason.into());
         Some(self.transition(id.trial, TrialState::Failed, at))
@@ -48,9 +56,9 @@ impl Cluster {
 }
 
 impl Trial {
-    /// Whether one more eviction would fail it.
+    /// Whether one more eviction could fail it.
     pub(crate) fn has_no_eviction_left(&self) -> bool {
-        self.evictions_without_progress() + 1 >= EVICTIONS_MAX
+        self.evictions_without_progress() + 1 >= OVER_LIMIT_MAX
     }
 
     fn evictions_without_progress(&self) -> usize {

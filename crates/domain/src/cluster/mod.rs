@@ -141,8 +141,8 @@ impl Cluster {
                 self.excuse(id, reason);
                 Ok(vec![])
             }
-            Command::Evict { id, reason, at } => {
-                Ok(self.record_eviction(id, reason, at).unwrap_or_default())
+            Command::Evict { id, eviction, at } => {
+                Ok(self.record_eviction(id, &eviction, at).unwrap_or_default())
             }
             Command::ResumeAttempt { members, at } => self.resume_attempt(&members, at),
             Command::CreateSweep {

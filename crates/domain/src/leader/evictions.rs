@@ -5,7 +5,7 @@ use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, Trial};
 use crate::command::Command;
 use crate::id::{AttemptId, Now, TrialId, WorkerId};
-use crate::job::JOB_LABEL;
+use crate::job::{Eviction, JOB_LABEL};
 use crate::placement::is_server;
 
 /// A pool asks for the state of a job for 30 seconds after its worker has gone.
@@ -20,7 +20,7 @@ pub(super) struct CutShort {
     id: AttemptId,
     since: Now,
     /// Set when the pool has found that the job was evicted.
-    reason: Option<String>,
+    eviction: Option<Eviction>,
 }
 
 impl Leader {
@@ -43,13 +43,13 @@ impl Leader {
                 job: job.clone(),
                 id: id.without_member(),
                 since: time.now,
-                reason: None,
+                eviction: None,
             }));
     }
 
-    pub(super) fn record_eviction(&mut self, job: &str, reason: &str) {
+    pub(super) fn record_eviction(&mut self, job: &str, eviction: &Eviction) {
         for one in self.cut_short.iter_mut().filter(|one| one.job == job) {
-            one.reason = Some(reason.to_owned());
+            one.eviction = Some(eviction.clone());
         }
     }
 
@@ -57,11 +57,11 @@ impl Leader {
     pub(super) fn report_evictions(&mut self, time: Time, cluster: &Cluster) -> Option<Action> {
         let mut commands = Vec::new();
         self.cut_short.retain_mut(|one| {
-            let Some(reason) = one.reason.take_if(|_| cluster.current(one.id).is_none()) else {
+            let Some(eviction) = one.eviction.take_if(|_| cluster.current(one.id).is_none()) else {
                 return time.now.since(one.since) < REMEMBERED_MS;
             };
             let (id, at) = (one.id, time.wall);
-            commands.push(Command::Evict { id, reason, at });
+            commands.push(Command::Evict { id, eviction, at });
             false
         });
         (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))

@@ -71,7 +71,10 @@ pub enum Input {
     /// How many GPUs the trials of each user may have at a time. Users without an entry have no limit.
     GpuLimits(BTreeMap<String, u32>),
     /// See [`JobState::Evicted`](crate::pool::JobState::Evicted). May be repeated.
-    JobEvicted { job: String, reason: String },
+    JobEvicted {
+        job: String,
+        eviction: crate::job::Eviction,
+    },
 }
 
 /// What the leader wants to be done.

@@ -336,8 +336,8 @@ impl Leader {
                 self.deleting = false;
                 vec![self.report_deleted(chunks)]
             }
-            Input::JobEvicted { job, reason } => {
-                self.record_eviction(&job, &reason);
+            Input::JobEvicted { job, eviction } => {
+                self.record_eviction(&job, &eviction);
                 vec![]
             }
             Input::GpuLimits(limits) => {

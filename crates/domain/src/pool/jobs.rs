@@ -148,7 +148,8 @@ impl Job {
                 self.enter(now, Phase::Running);
             }
             Some(JobState::Ended) => self.stop(now),
-            Some(JobState::Failed(reason) | JobState::Evicted(reason)) => self.fail(now, reason),
+            Some(JobState::Failed(reason)) => self.fail(now, reason),
+            Some(JobState::Evicted(eviction)) => self.fail(now, &eviction.reason),
             None if now.since(missing_since) < MISSING_MS_MAX => {}
             None if self.was_accepted => self.fail(now, "the cluster no longer lists it"),
             None => self.stop(now),

@@ -74,7 +74,10 @@ pub fn examples() -> Vec<(&'static str, Command)> {
     let members = vec![(id, places[0].clone())];
     let evict = Command::Evict {
         id,
-        reason: "disk".to_owned(),
+        eviction: bonfire_domain::job::Eviction {
+            reason: "disk".to_owned(),
+            is_over_limit: true,
+        },
         at,
     };
     vec![

@@ -129,7 +129,12 @@ fn only_the_secret_has_the_token() {
 
 #[test]
 fn evictions_for_what_a_pod_uses_have_their_reason() {
-    let evicted = |reason: &str| JobState::Evicted(reason.to_owned());
+    let evicted = |reason: &str| {
+        JobState::Evicted(Eviction {
+            reason: reason.to_owned(),
+            is_over_limit: reason.contains("OOMKilled"),
+        })
+    };
     let ended = |phase: &str, reason: &str, code: u8| {
         let state = json!({ "terminated": { "reason": reason, "exitCode": code } });
         json!({ "phase": phase, "containerStatuses": [{ "name": "worker", "state": state }] })
@@ -168,6 +173,43 @@ fn evictions_for_what_a_pod_uses_have_their_reason() {
 }
 
 #[test]
+fn a_full_node_and_a_drain_are_not_blamed_on_the_pod() {
+    let is_over_limit = |pod: &Value, message: &str| {
+        Some(eviction(pod, &Value::Null, Some(message))?.is_over_limit)
+    };
+    for (message, expected) in [
+        (
+            "Pod ephemeral local storage usage exceeds the total limit of containers 100Mi.",
+            true,
+        ),
+        (
+            "Container worker exceeded its local ephemeral storage limit \"100Mi\".",
+            true,
+        ),
+        (
+            "Usage of EmptyDir volume \"tmp\" exceeds the limit \"1Gi\".",
+            true,
+        ),
+        (
+            "The node was low on resource: memory. Container worker was using 2Gi, which exceeds its request of 1Gi.",
+            false,
+        ),
+        (
+            "Pod was active on the node longer than the specified deadline",
+            false,
+        ),
+    ] {
+        assert_eq!(
+            is_over_limit(&json!({}), message),
+            Some(expected),
+            "{message}"
+        );
+    }
+    let deleted = json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } });
+    assert_eq!(is_over_limit(&deleted, "Evicted pod"), None);
+}
+
+#[test]
 fn a_worker_is_told_what_its_pod_has_asked_for() {
     let sources = |resources: Value| {
         let variables = pod_variables(
@@ -199,4 +241,7 @@ fn shared_memory_that_others_may_use_is_not_the_workers() {
         &json!({ "containers": [{}], "hostIPC": true })
     ));
     assert!(!has_own_shared_memory(&json!({ "containers": [{}, {}] })));
+    let with_sidecar =
+        json!({ "containers": [{}], "initContainers": [{ "restartPolicy": "Always" }] });
+    assert!(!has_own_shared_memory(&with_sidecar));
 }

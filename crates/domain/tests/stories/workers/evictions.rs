@@ -3,7 +3,7 @@
 use bonfire_domain::WorkerId;
 use bonfire_domain::cluster::{Cluster, Trial, TrialState};
 use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::job::JOB_LABEL;
+use bonfire_domain::job::{Eviction, JOB_LABEL};
 use bonfire_domain::leader::Input;
 use bonfire_domain::order::WorkerStatus;
 
@@ -15,6 +15,8 @@ const FULL: &str = "its disk was full";
 enum Job {
     Evicted,
     EvictedAfterSaving,
+    /// It kept to its limits, but its node was full or its time was over.
+    Displaced,
     /// The worker had no time to say anything.
     Killed,
     /// An operator has deleted it, so the pool has no reason.
@@ -48,8 +50,14 @@ fn after(jobs: &[Job]) -> Trial {
         story.pass(11_000);
         // Each list of the pool repeats it.
         for _ in (0..2).filter(|_| *job != Job::Drained) {
-            let (job, reason) = (name.clone(), FULL.to_owned());
-            story.lead(Input::JobEvicted { job, reason });
+            let eviction = Eviction {
+                reason: FULL.to_owned(),
+                is_over_limit: *job != Job::Displaced,
+            };
+            story.lead(Input::JobEvicted {
+                job: name.clone(),
+                eviction,
+            });
             story.pass(100);
         }
         story.pass(45_000);
@@ -80,6 +88,12 @@ fn the_third_eviction_without_progress_fails_a_trial() {
         .map(|record| record.ended.as_ref().unwrap().1.to_string());
     let named: Vec<bool> = ends.map(|end| end.ends_with(FULL)).collect();
     assert_eq!(named, [true, true, false, true]);
+}
+
+#[test]
+fn evictions_that_others_may_have_caused_fail_a_trial_only_at_the_tenth() {
+    assert_eq!(after(&[Job::Displaced; 9]).state, TrialState::Pending);
+    assert_eq!(after(&[Job::Displaced; 10]).state, TrialState::Failed);
 }
 
 #[test]
