@@ -76,6 +76,7 @@ def test_a_worker_keeps_to_its_pod_and_clears_its_shared_memory(tmp_path, monkey
         (worker,) = wait_until(lambda: json.loads(running.run("fleet", "list", "-o", "json")))
         assert worker["memory"] == 1 << 30
         killed = f"mkdir {shared}/left; touch {shared}/left/file {tmp_path}/killed; kill -KILL $$"
-        # Only its second attempt completes, and only if it finds nothing of the first.
-        script = f'[ -e {tmp_path}/killed ] || {{ {killed}; }}; [ "$(ls -A {shared}) $OMP_NUM_THREADS" = "earlier 1" ]'
-        running.run("run", spec(tmp_path, script, retry={"attempts": 2}))
+        # Only its second attempt completes, and only if it finds nothing of the first but the file of `setup`.
+        check = f'[ "$(echo $(ls -AI .bonfire-pinned {shared})) $OMP_NUM_THREADS" = "earlier staged 1" ]'
+        script = f"[ -e {tmp_path}/killed ] || {{ {killed}; }}; {check}"
+        running.run("run", spec(tmp_path, script, retry={"attempts": 2}, setup=f"touch {shared}/staged"))

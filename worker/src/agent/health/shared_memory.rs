@@ -1,20 +1,22 @@
 //! Removes what killed trials leave in the `/dev/shm` of a pod, where it would count as used memory until the pod ends.
 //!
-//! Nothing says which trial a file belongs to. So files are only removed while no trial runs, and only those that have come since then.
+//! Nothing says which trial a file belongs to. So files are only removed while no trial runs, and only those that have appeared since the
+//! worker was last idle. What `setup` has put there stays.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bonfire_domain::fault::AttemptEnd;
 
 use crate::machine::disk::remove_all;
+use crate::machine::pod::removable_names;
 
-/// Sizes are added up in the main loop, so only those of this many files.
+/// The most files whose sizes are added up, since that blocks the main loop.
 const MEASURED_MAX: usize = 10_000;
-pub(super) const CROWDED: &str = "a failed trial may have left much in /dev/shm, which is cleared when the running trials have ended";
+pub(super) const CROWDED: &str = "files in /dev/shm take over a quarter of the memory after a trial has failed; they are removed when the running trials have ended";
 
 pub(super) struct SharedMemory {
     folder: PathBuf,
@@ -33,7 +35,7 @@ pub(super) struct SharedMemory {
 impl SharedMemory {
     pub fn new(folder: PathBuf, new_bytes_max: u64) -> SharedMemory {
         SharedMemory {
-            kept: names(&folder),
+            kept: removable_names(&folder),
             folder,
             new_bytes_max,
             is_in_use: false,
@@ -63,13 +65,13 @@ impl SharedMemory {
     pub fn prepare_start(&mut self) -> bool {
         self.removal.take_if(|thread| thread.is_finished());
         if self.removal.is_none() && !self.is_in_use {
-            self.kept = names(&self.folder);
+            self.kept = removable_names(&self.folder);
         }
         self.removal.is_none()
     }
 
     fn new_paths(&self) -> Vec<PathBuf> {
-        let all = names(&self.folder);
+        let all = removable_names(&self.folder);
         let new = all.difference(&self.kept);
         new.map(|name| self.folder.join(name)).collect()
     }
@@ -94,11 +96,6 @@ impl SharedMemory {
         let remove = move || drop(remove_all(&trash));
         self.removal = std::thread::Builder::new().spawn(remove).ok();
     }
-}
-
-fn names(folder: &Path) -> BTreeSet<OsString> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    entries.map(|entry| entry.file_name()).collect()
 }
 
 /// The memory that these files and folders take.
@@ -150,11 +147,14 @@ mod tests {
         start(&mut memory);
         write("large", 100_000);
         memory.note(true, Some(&killed));
-        assert!(memory.is_crowded && names(folder.path()).len() == 3);
+        assert!(memory.is_crowded && removable_names(folder.path()).len() == 3);
 
         memory.note(false, Some(&AttemptEnd::Reached));
         start(&mut memory);
         assert!(!memory.is_crowded);
-        assert_eq!(names(folder.path()), [OsString::from("cache")].into());
+        assert_eq!(
+            removable_names(folder.path()),
+            [OsString::from("cache")].into()
+        );
     }
 }

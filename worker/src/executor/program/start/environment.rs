@@ -13,6 +13,7 @@ use bonfire_domain::Digest;
 
 use super::variables::Variables;
 use crate::executor::program::folder::{copy_file, copy_with, link_file, remove, unpack};
+use crate::machine::pod;
 use crate::protocol::frames::LocalBlob;
 
 /// Maximum number of environments. The least recently used ones are deleted.
@@ -92,7 +93,14 @@ impl Environment {
         }
         let mut shell = of_setup.command("sh");
         shell.arg("-c").arg(setup).current_dir(environment.files());
+        let shared_memory = pod::own_shared_memory();
+        let before = shared_memory.as_deref().map(pod::removable_names);
         run(shell)?;
+        // `setup` does not run again, so data that it has copied there must outlive this trial.
+        if let Some((folder, before)) = shared_memory.zip(before) {
+            let pinned = pod::pin_new_names(&folder, &before);
+            pinned.map_err(|e| failed("keep the files of setup in /dev/shm", &e))?;
+        }
         let finished = environment.finish();
         finished.map_err(|e| failed("finish the environment", &e))?;
         environment.activate(variables);
