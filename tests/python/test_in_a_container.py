@@ -2,7 +2,9 @@
 
 import json
 import os
+import pty
 import re
+import shutil
 import signal
 import subprocess
 from contextlib import contextmanager
@@ -66,10 +68,29 @@ def test_the_log_of_a_container_has_neither_a_token_nor_its_id(tmp_path):
     assert not re.search("[0-9a-f]{64}", log)
 
 
+def test_the_terminal_of_a_container_gets_no_token_either(tmp_path):
+    """`docker logs` also shows the output of `docker run --tty`."""
+    screen, terminal = pty.openpty()
+    # The line for `first_process` comes at once; the coordinator's own lines are read below.
+    coordinator = f"{BONFIRE} coordinator --data {tmp_path}/data --listen 0.0.0.0"
+    start = f"echo 'submit '; exec {coordinator} >{os.ttyname(terminal)}"
+    with open(screen, "rb", 0) as output, open(terminal), first_process(tmp_path / "log", "--net", "sh", "-c", start):
+        os.set_blocking(screen, False)
+        shown = bytearray()
+        wait_until(lambda: shown.extend(output.read(4096) or b"") or b"sweep submit" in shown)
+    assert b"worker-token" in shown and not re.search(b"[0-9a-f]{64}", shown)
+
+
 def test_a_worker_keeps_to_its_pod_and_clears_its_shared_memory(tmp_path, monkeypatch):
     shared = tmp_path / "shm"
     shared.mkdir()
     (shared / "earlier").touch()
+    # Without `python3`, `setup` takes no time to create a virtual environment.
+    tools = tmp_path / "tools"
+    tools.mkdir()
+    for tool in ["sh", "ls", "mkdir", "touch"]:
+        (tools / tool).symlink_to(shutil.which(tool))
+    setup = {"setup": f"touch {shared}/staged", "env": {"PATH": str(tools)}}
     for name, value in {"CPUS": 1, "MEMORY": 1 << 30, "SHM": shared}.items():
         monkeypatch.setenv(f"BONFIRE_POD_{name}", str(value))
     with fleet(tmp_path / "data", "--workers", "1") as running:
@@ -79,4 +100,4 @@ def test_a_worker_keeps_to_its_pod_and_clears_its_shared_memory(tmp_path, monkey
         # Only its second attempt completes, and only if it finds nothing of the first but the file of `setup`.
         check = f'[ "$(echo $(ls -AI .bonfire-pinned {shared})) $OMP_NUM_THREADS" = "earlier staged 1" ]'
         script = f"[ -e {tmp_path}/killed ] || {{ {killed}; }}; {check}"
-        running.run("run", spec(tmp_path, script, retry={"attempts": 2}, setup=f"touch {shared}/staged"))
+        running.run("run", spec(tmp_path, script, retry={"attempts": 2}, **setup))

@@ -6,7 +6,7 @@ use crate::server::{DRAIN_TIME, FINISH_TIMEOUT, HEALTH_TIMEOUT};
 
 /// The port of the server in an image.
 pub const PORT: u16 = 8000;
-/// A server has this many copies of the weights while it loads them: with 531 MiB of weights, it was measured to need 2,658.
+/// A server has this many copies of the weights while it loads them: with 531 MiB of weights, it was measured to need 2,658 MiB.
 const COPIES_AT_START: u64 = 5;
 /// What a server needs besides the weights.
 const BASE_MIB: u64 = 256;

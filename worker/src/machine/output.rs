@@ -1,13 +1,12 @@
 //! Finds out whether the output of this process goes to a log that is collected, and that others can read.
 
 use std::fs;
-use std::io::{IsTerminal, stdout};
 use std::os::unix::fs::MetadataExt;
 
-/// Whether the output is that of a container's first process, which the engine or the cluster keeps.
+/// Whether the output is that of a container's first process, which the engine or the cluster keeps, also if it is a terminal.
 pub fn is_container_log() -> bool {
     let own = identity("self");
-    !stdout().is_terminal() && own.is_some() && own == identity("1")
+    own.is_some() && own == identity("1")
 }
 
 /// Whether the output goes to systemd's journal. Source: `systemd.exec(5)`.

@@ -1,4 +1,4 @@
-//! The duties of a container's first process: it inherits every process whose parent has ended, and must collect it.
+//! The duties of a container's first process: it inherits every process whose parent has ended, and must reap it.
 //!
 //! A thread cannot do that, because it would also take the exit statuses that other threads wait for. So the real work runs in a child.
 
@@ -49,7 +49,7 @@ pub fn run_as_first_process() -> Option<ExitCode> {
     )
 }
 
-/// Collects processes and passes on signals until `child` has ended.
+/// Reaps orphans and passes on signals until `child` has ended.
 fn serve(child: u32, signals: &SignalFd) -> io::Result<u8> {
     let is_child = |pid: Pid| u32::try_from(pid.as_raw()) == Ok(child);
     loop {
@@ -59,7 +59,7 @@ fn serve(child: u32, signals: &SignalFd) -> io::Result<u8> {
                 return Ok(128 + signal as u8);
             }
             Ok(WaitStatus::StillAlive) => pass_on_next(child, signals)?,
-            // `EINVAL`: the process was collected, but has ended by a real-time signal.
+            // `EINVAL`: the process was reaped, but had died of a real-time signal.
             Ok(_) | Err(Errno::EINTR | Errno::EINVAL) => {}
             Err(error) => return Err(error.into()),
         }
