@@ -321,6 +321,27 @@ def test_tags_stay_where_the_user_has_put_them(site, engine, registry):  # noqa:
     assert engine.run("image", "inspect", "--format={{.Id}}", name) in (own, own.removeprefix("sha256:"))
 
 
+def test_an_archive_may_have_links_and_the_headers_of_large_layers(site):
+    site.worker()
+    layer, config = image("large")
+    # As for a layer of 8 GiB or more, only the PAX record has the size.
+    large, link = tarfile.TarInfo("./a/layer.tar"), tarfile.TarInfo("./b/layer.tar")
+    large.pax_headers = {"size": str(len(layer))}
+    link.type, link.linkname = tarfile.SYMTYPE, "../a/layer.tar"
+    with (site.project / "train.tar").open("wb") as file:
+        file.write(large.tobuf() + layer)
+        with tarfile.open(fileobj=file, mode="w") as archive:
+            for name in ("./", "./b/"):
+                folder = tarfile.TarInfo(name)
+                folder.type = tarfile.DIRTYPE
+                archive.addfile(folder)
+            archive.addfile(link)
+            add(archive, "./config.json", config)
+            add(archive, "./manifest.json", b'[{"Config": "config.json", "Layers": ["b/layer.tar"]}]')
+    output, log = site.run("echo in $(cat /version)", image="train.tar")
+    assert "] in large" in log, output
+
+
 def test_a_worker_in_a_container_starts_its_trials_beside_it(site, engine):
     only_docker()
     client, volume = shutil.which("docker"), site.folder / "volume"

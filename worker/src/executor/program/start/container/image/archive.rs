@@ -6,10 +6,12 @@ use std::path::Path;
 
 use serde_json::Value;
 
-/// Maximum size of the files that list the images.
+/// The files in an archive that list its images and their tags.
+const LISTS: [&str; 3] = ["manifest.json", "index.json", "repositories"];
+/// Maximum size of such a file.
 const LIST_BYTES_MAX: u64 = 16 << 20;
 
-/// Its content as a plain tar archive, and whether the file is compressed.
+/// Returns the uncompressed content of a file, and whether the file is compressed.
 pub fn open(path: &Path) -> io::Result<(Box<dyn Read + Send>, bool)> {
     let mut file = BufReader::new(File::open(path)?);
     Ok(match file.fill_buf()? {
@@ -29,16 +31,24 @@ pub fn format(path: &Path) -> io::Result<&'static str> {
     Ok("oci-archive")
 }
 
-/// Copies an archive without the names of its images. An engine that loads it would take them from the images that have them now.
+/// Copies an archive without its tags. Otherwise, loading it would move the tags of images that the engine already has.
 pub fn copy_without_tags(from: impl Read, to: impl Write) -> io::Result<()> {
     let mut to = tar::Builder::new(io::BufWriter::with_capacity(1 << 20, to));
-    for entry in tar::Archive::new(from).entries()?.raw(true) {
-        let mut entry = entry?;
-        let mut header = entry.header().clone();
-        let name = String::from_utf8_lossy(&header.path_bytes()).into_owned();
-        if !["manifest.json", "index.json", "repositories"].contains(&name.trim_start_matches("./"))
-        {
-            to.append(&header, &mut entry)?;
+    for entry in tar::Archive::new(from).entries()? {
+        let entry = entry?;
+        let path = entry.path()?.into_owned();
+        // The old header cannot be copied: for a layer of 8 GiB or more, it has the size 0, and a PAX record has the real one.
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(entry.header().entry_type());
+        header.set_mode(0o755);
+        header.set_size(entry.size());
+        if let Some(target) = entry.link_name()? {
+            to.append_link(&mut header, path, target)?;
+            continue;
+        }
+        let name = path.strip_prefix(".").unwrap_or(&path);
+        if !LISTS.iter().any(|list| name == Path::new(list)) {
+            to.append_data(&mut header, path, entry)?;
             continue;
         }
         let mut list: Value = serde_json::from_reader(BufReader::new(entry.take(LIST_BYTES_MAX)))?;
@@ -57,8 +67,7 @@ pub fn copy_without_tags(from: impl Read, to: impl Write) -> io::Result<()> {
         }
         let text = list.to_string();
         header.set_size(text.len() as u64);
-        header.set_cksum();
-        to.append(&header, text.as_bytes())?;
+        to.append_data(&mut header, path, text.as_bytes())?;
     }
     to.into_inner()?.flush()
 }
