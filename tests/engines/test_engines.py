@@ -232,6 +232,21 @@ def test_the_reason_of_a_failure_is_that_of_the_program(site, engine):
     site.wait_until_clean()
 
 
+def test_a_checkpoint_that_is_cut_at_the_memory_limit_does_not_count(site):
+    only_docker()
+    site.worker()
+    script = """
+echo '{"epoch": 1, "loss": 1}' >>"$BONFIRE_METRICS"
+{ echo half; dd if=/dev/zero of=/dev/null bs=SIZE count=1; } >last.pt
+echo finished
+"""
+    keys = {"resources": {"memory": "100MiB"}, "checkpoint": {"files": ["last.pt"]}}
+    for size, state, counts in [("1M", "completed", True), ("300M", "failed", False)]:
+        _, log = site.run(script.replace("SIZE", size), **keys)
+        trial = site.trial()
+        assert (trial["state"], bool(trial.get("checkpoints"))) == (state, counts), log
+
+
 def test_a_trial_saves_while_the_engine_hangs_and_waits_for_it(site, engine):
     only_docker()
     site.worker()
@@ -321,9 +336,11 @@ def test_tags_stay_where_the_user_has_put_them(site, engine, registry):  # noqa:
     assert engine.run("image", "inspect", "--format={{.Id}}", name) in (own, own.removeprefix("sha256:"))
 
 
-def test_an_archive_may_have_links_and_the_headers_of_large_layers(site):
+def test_an_archive_may_have_links_and_the_headers_of_large_layers(site, engine):
     site.worker()
     layer, config = image("large")
+    # `docker save` writes a link for a layer that is repeated.
+    config = json.loads(config) | {"rootfs": {"type": "layers", "diff_ids": 2 * [digest(layer)]}}
     # As for a layer of 8 GiB or more, only the PAX record has the size.
     large, link = tarfile.TarInfo("./a/layer.tar"), tarfile.TarInfo("./b/layer.tar")
     large.pax_headers = {"size": str(len(layer))}
@@ -336,10 +353,11 @@ def test_an_archive_may_have_links_and_the_headers_of_large_layers(site):
                 folder.type = tarfile.DIRTYPE
                 archive.addfile(folder)
             archive.addfile(link)
-            add(archive, "./config.json", config)
-            add(archive, "./manifest.json", b'[{"Config": "config.json", "Layers": ["b/layer.tar"]}]')
+            add(archive, "./config.json", json.dumps(config).encode())
+            add(archive, "./manifest.json", b'[{"Config": "config.json", "Layers": ["a/layer.tar", "b/layer.tar"]}]')
     output, log = site.run("echo in $(cat /version)", image="train.tar")
     assert "] in large" in log, output
+    engine.run("load", "--input", site.project / "train.tar")  # the engine takes the original, too
 
 
 def test_a_worker_in_a_container_starts_its_trials_beside_it(site, engine):

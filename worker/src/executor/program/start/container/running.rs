@@ -125,11 +125,21 @@ impl Running {
         self.notes.is_stopped
     }
 
-    /// That of the program, and whether the kernel has killed for lack of memory, if that is known.
+    /// The exit status of the program, and whether the kernel has killed one of its processes for lack of memory, if that is known.
     pub fn status(&self) -> (ExitStatus, Option<bool>) {
-        // Otherwise it was killed with its container.
+        // At the memory limit, the kernel may kill only the training, and its shell may still exit with 0. That would make a half-written
+        // checkpoint count as complete.
+        let status = self.notes.status;
+        let status = status.filter(|_| self.exceeded_limit().is_none());
+        // A program without a status was killed with its container.
         let killed = ExitStatus::from_raw(libc::SIGKILL);
-        (self.notes.status.unwrap_or(killed), self.notes.has_oom_kill)
+        (status.unwrap_or(killed), self.notes.has_oom_kill)
+    }
+
+    /// The memory limit, if the kernel has killed a process of the container for lack of memory.
+    fn exceeded_limit(&self) -> Option<u64> {
+        let has_oom_kill = self.notes.has_oom_kill == Some(true);
+        self.memory_bytes_max.filter(|_| has_oom_kill)
     }
 
     /// Signals the program. After SIGKILL it counts as ended, and [`Running::kill`] does the rest.
@@ -200,8 +210,7 @@ impl Running {
                 ),
             };
         }
-        // Even after exit code 0: a shell goes on after its command was killed.
-        if let (Some(bytes), Some(true)) = (self.memory_bytes_max, self.notes.has_oom_kill) {
+        if let Some(bytes) = self.exceeded_limit() {
             let detail = format!("killed by the kernel, resources.memory is {bytes}");
             return failed(Failure::OutOfMemory, detail);
         }
