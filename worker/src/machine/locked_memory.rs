@@ -10,7 +10,7 @@ pub fn allow_all() {
     }
 }
 
-/// Whether a process of root beside this one can raise its limit. In an unprivileged container or a sandbox, none can.
+/// Whether a daemon that runs as root on this machine can raise the limit. In an unprivileged container or a sandbox, it cannot.
 pub fn may_root_raise() -> bool {
     const CAP_SYS_RESOURCE: u32 = 24;
     let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();

@@ -12,11 +12,11 @@ use bonfire_domain::Digest;
 
 use super::leftovers::marked;
 
-/// Stands for a worker's data folder, across its restarts, and differs for all that use one engine.
+/// Identifies a worker in the names and labels of its containers. It is derived from the data folder, so it survives a restart.
 pub struct Owner(String);
 
 impl Owner {
-    /// `spools`: the folder with those of all attempts.
+    /// `spools`: the parent of the attempts' folders.
     pub fn of(spools: &Path) -> Owner {
         let folder = spools.parent().unwrap_or(spools);
         // Workers in containers may have different folders at the same path.
@@ -65,8 +65,8 @@ impl Notes {
         Notes::parse(&String::from_utf8_lossy(&bytes))
     }
 
-    /// A shell has the same number for `exit 143` and for SIGTERM, but prints a message after a signal. The difference decides whether
-    /// the last checkpoint is whole.
+    /// A shell reports 143 both for `exit 143` and for SIGTERM, but only prints a message after the signal. The difference decides whether
+    /// the last checkpoint counts as complete. If the shell never prints that message, 143 is taken for the signal.
     fn parse(text: &str) -> Notes {
         let mut notes = Notes::default();
         let (mut reports_sigterm, mut is_by_signal, mut earlier_kills) = (false, false, None);
@@ -88,8 +88,9 @@ impl Notes {
                         false => code << 8,
                     }));
                 }
+                // Any other line is a message of the shell, such as "Terminated".
                 _ if notes.has_program => is_by_signal = true,
-                // The launcher tries it out first.
+                // Before the program starts, the launcher ends a command with SIGTERM as a test.
                 _ => reports_sigterm = true,
             }
         }
@@ -97,7 +98,8 @@ impl Notes {
     }
 }
 
-/// Whether this process is a part of the launcher. The id in the notes may be that of another namespace, or have been used again.
+/// Whether a process is the launcher or one of its subshells. The id in the notes is no proof: it may be from another PID namespace, or
+/// have been reused.
 pub fn is_launcher(pid: u32, spool: &Path) -> bool {
     let (folder, words) = (
         launcher_folder(spool),
@@ -107,7 +109,8 @@ pub fn is_launcher(pid: u32, spool: &Path) -> bool {
     words.is_ok_and(|words| words.split(|byte| *byte == 0).any(is_folder))
 }
 
-/// The processes of the program. They share their mounts with the launcher, whatever they do to their variables and parents.
+/// The processes of the program: all others in the launcher's mount namespace. That includes those that have cleared their environment or
+/// lost their parent. If the launcher cannot be seen, they are found by their environment.
 pub fn processes(spool: &Path) -> Vec<u32> {
     let mounts = |pid: u32| fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
     let launcher = Notes::read(spool).launcher;

@@ -1,4 +1,4 @@
-//! The programs that run containers. The agent chooses one and sees whether it answers, and the executor uses it.
+//! The programs that run containers. The agent chooses one and checks that it answers, and the executor uses it.
 
 mod nested;
 
@@ -20,7 +20,7 @@ pub use self::nested::OwnContainer;
 
 const ENGINE_VARIABLE: &str = "BONFIRE_CONTAINER_ENGINE";
 const OPTIONS_VARIABLE: &str = "BONFIRE_CONTAINER_OPTIONS";
-/// Time for a command that moves no image.
+/// The timeout for all commands that do not pull or load an image.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// Time between two checks whether a command has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -39,7 +39,7 @@ pub struct Engine {
     pub runtime: Runtime,
     /// The operator's options for each container.
     pub options: Vec<String>,
-    /// Whether root in its containers is the user who runs it.
+    /// Whether it runs without root. Root in its containers is then the worker's user.
     pub is_rootless: bool,
     /// Whether another process starts the containers, so that they inherit nothing from this one.
     pub has_daemon: bool,
@@ -113,14 +113,14 @@ impl Runtime {
 
     /// Removes a container at once, also one that runs or is paused.
     pub(crate) fn remove(self, name: &str) -> Result<Answer, String> {
-        // Podman would first give it the time to stop. This fails if it does not run.
+        // Podman's `rm --force` would wait for the stop timeout. `kill` fails for a container that is not running, which does no harm.
         let _ = self.ask(&["kill", name])?;
         self.ask(&["rm", "--force", "--volumes", name])
     }
 }
 
 impl Engine {
-    /// Chooses the runtime, and asks it. That takes up to a minute if it hangs.
+    /// Chooses the runtime, checks that it answers, and reads its setup. Blocks until the timeout if it hangs.
     ///
     /// # Errors
     /// Why no container can run here.
@@ -132,7 +132,8 @@ impl Engine {
         let runtime = Runtime::choose(&variable(ENGINE_VARIABLE), is_installed)?;
         let options = shlex::split(&variable(OPTIONS_VARIABLE));
         let mut engine = Engine {
-            options: options.ok_or_else(|| format!("{OPTIONS_VARIABLE} has an open quote"))?,
+            options: options
+                .ok_or_else(|| format!("{OPTIONS_VARIABLE} has a quote that is not closed"))?,
             ..Engine::plain(runtime)
         };
         if runtime.is_detached() {
@@ -145,7 +146,7 @@ impl Engine {
         Ok(engine)
     }
 
-    /// One of root, directly on the machine, without options.
+    /// The default setup: run by root, directly on the machine, and without options.
     pub(crate) fn plain(runtime: Runtime) -> Engine {
         Engine {
             runtime,
@@ -166,7 +167,7 @@ impl Engine {
         }
     }
 
-    /// What the engine calls a path of this process; `None` if it cannot reach it.
+    /// The engine's path for a path of this process; `None` if the engine cannot reach it.
     pub(crate) fn source_of(&self, path: &Path) -> Option<PathBuf> {
         match &self.around {
             Some(around) => around.outside(&path.canonicalize().ok()?),
@@ -175,18 +176,18 @@ impl Engine {
     }
 }
 
-/// Runs a command for as long as `may_wait` says so.
+/// Runs a command, and kills it if `may_wait` returns false.
 ///
 /// # Errors
 /// It cannot be started, or was killed ([`io::ErrorKind::TimedOut`]).
 #[allow(unsafe_code)]
 pub(crate) fn run(mut command: Command, may_wait: &dyn Fn() -> bool) -> io::Result<Answer> {
-    // A process that the command leaves behind would keep a pipe open.
+    // Files instead of pipes, which a process that the command leaves behind would keep open.
     let file = || memfd_create(c"output", MFdFlags::MFD_CLOEXEC).map(File::from);
     let (mut printed, mut errors) = (file()?, file()?);
     command.stdout(printed.try_clone()?);
     command.stderr(errors.try_clone()?).process_group(0);
-    // SAFETY: the closure only makes a system call. With it, a command that hangs ends with this thread.
+    // SAFETY: the closure only makes a system call. It kills the command when this thread ends.
     unsafe { command.pre_exec(|| Ok(set_pdeathsig(Signal::SIGKILL)?)) };
     let mut child = command.spawn()?;
     drop(command); // closes this copy of its input

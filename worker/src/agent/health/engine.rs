@@ -1,6 +1,6 @@
-//! Sees whether the container engine answers, and removes the containers that earlier attempts have left.
+//! Checks whether the container engine answers, and removes the containers that earlier attempts have left.
 //!
-//! Most workers never get a trial with an image. They neither wake an engine nor report the lack of one.
+//! Most workers never get a trial with an image. They neither call an engine nor report that there is none.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,17 +14,17 @@ use super::lock;
 use crate::protocol::container::Owner;
 use crate::protocol::runtime::Engine;
 
-/// Time between two looks: while the engine answers, and while it does not.
+/// Time between two checks: while the engine answers, and while it does not.
 const INTERVAL: Duration = Duration::from_secs(60);
 const FAILING_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) struct EngineWatch {
-    /// The folder with those of all attempts.
+    /// The parent of the attempts' folders.
     spools: PathBuf,
     /// Whether a trial has needed the engine.
     is_wanted: AtomicBool,
     problem: Mutex<Option<String>>,
-    /// When the last look began, and its result. Locked during a look.
+    /// When the last check began, and its result. Locked during a check.
     last: tokio::sync::Mutex<Option<(Instant, Result<Engine, String>)>>,
 }
 
@@ -48,7 +48,7 @@ impl EngineWatch {
         lock(&self.problem).clone()
     }
 
-    /// Looks now, unless it is known that the engine does not answer.
+    /// Checks the engine now. If the last check has failed, returns that error at once.
     pub async fn get(&self) -> Result<Engine, String> {
         self.is_wanted.store(true, Ordering::Relaxed);
         match self.problem() {
@@ -75,14 +75,14 @@ impl EngineWatch {
     async fn look(&self) -> Result<Engine, String> {
         let asked = Instant::now();
         let mut last = self.last.lock().await;
-        // All that have waited meanwhile share one answer.
+        // Callers that have waited for the lock share the result of one check.
         if let Some((_, result)) = last.as_ref().filter(|(began, _)| *began >= asked) {
             return result.clone();
         }
         let known = last.as_ref().and_then(|(_, result)| result.clone().ok());
         let (began, spools) = (Instant::now(), self.spools.clone());
         let (sender, answer) = oneshot::channel();
-        // The worker would wait for one of tokio's threads at its end. If none starts, the channel closes.
+        // Not `spawn_blocking`, for which the worker would wait when it exits. If the thread cannot start, the channel closes.
         let _ = std::thread::Builder::new().spawn(move || sender.send(ask(known, &spools)).is_ok());
         let result = answer.await;
         let result = result.unwrap_or_else(|_| Err("cannot start a thread".to_owned()));
@@ -92,6 +92,7 @@ impl EngineWatch {
     }
 }
 
+/// Connects to the engine unless it is `known`, and removes the containers of attempts that have ended.
 fn ask(known: Option<Engine>, spools: &Path) -> Result<Engine, String> {
     let engine = known.map_or_else(Engine::connect, Ok)?;
     let (runtime, owner) = (engine.runtime, Owner::of(spools));
@@ -107,7 +108,7 @@ fn ask(known: Option<Engine>, spools: &Path) -> Result<Engine, String> {
     let filter = format!("--filter=label={}", owner.label());
     let names = runtime.expect_answer(&["ps", "--all", &filter, "--format={{.Names}}"])?;
     for name in names.lines().filter(|name| owner.has_left(name, spools)) {
-        // The next look tries again. The engine may also be removing it itself.
+        // The next check tries again. The engine may also be removing it itself.
         if let Err(error) = runtime.remove(name)? {
             tracing::warn!(
                 name,

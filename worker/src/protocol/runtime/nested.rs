@@ -14,7 +14,7 @@ pub struct OwnContainer {
     pub id: String,
     /// Whether other containers may use its shared memory.
     pub shares_ipc: bool,
-    /// Each path inside, and the engine's path for it, unless it is only in memory.
+    /// Each mount point, and the engine's path for it. A tmpfs has none.
     mounts: Vec<(PathBuf, Option<PathBuf>)>,
 }
 

@@ -30,7 +30,7 @@ pub struct Child {
     has_ended: Arc<AtomicBool>,
     /// The result of [`kernel_oom_kills`] at the start of the command.
     earlier_oom_kills: Option<u64>,
-    /// Set if the command is that of an engine. The methods are then about the program in its container.
+    /// Set if the command is `docker run` or `podman run`. The methods then act on the program in the container.
     container: Option<Running>,
 }
 
@@ -92,9 +92,9 @@ impl Child {
         })
     }
 
-    /// Also reads what has happened in a container.
+    /// Whether the program has ended. Also reads the launcher's notes, if there is a container.
     pub fn has_ended(&mut self, trial: &Trial<'_>) -> bool {
-        // First, so that the notes are complete if it has.
+        // Read before the notes, so that they are complete if the command has ended.
         let has_ended = self.has_ended.load(Ordering::Acquire);
         let Some(container) = &mut self.container else {
             return has_ended;
@@ -132,7 +132,7 @@ impl Child {
         (status, kernel_oom.unwrap_or_else(of_worker))
     }
 
-    /// The processes that the command has left.
+    /// The processes of the program that are still running.
     pub fn rest(&self) -> Vec<u32> {
         match &self.container {
             Some(container) => container.processes(),
@@ -140,7 +140,7 @@ impl Child {
         }
     }
 
-    /// Kills them.
+    /// Kills the processes of the program that are still running.
     pub fn kill_rest(&mut self) {
         match &mut self.container {
             Some(container) => container.kill(),

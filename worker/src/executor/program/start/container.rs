@@ -1,7 +1,8 @@
 //! The command that runs a program in a container.
 //!
 //! The container shares the network and the process ids of the worker, and has the attempt's folders at the same paths. So addresses
-//! and paths work as without it. With Docker and Podman, a launcher does for a trial what its parent would do (`running.rs`).
+//! and paths work as without it. With Docker and Podman, the executor is not the program's parent, so a launcher in the container
+//! passes on signals and reports the exit status (`running.rs`).
 
 mod image;
 mod paths;
@@ -65,9 +66,9 @@ struct Container<'a> {
 /// The options with which a container of Docker or Podman may lock memory and use InfiniBand. Apptainer needs none.
 fn options_for_nccl(engine: &Engine, has_gpu: bool) -> Vec<String> {
     let mut options = Vec::new();
-    // Without a daemon, the container inherits the limit. With any `--ulimit`, Podman would ignore all those of its configuration.
+    // Without a daemon, the container inherits the limit. Also, any `--ulimit` makes Podman ignore the limits in its configuration.
     if engine.has_daemon {
-        // Other daemons would refuse to start the container.
+        // A daemon that cannot raise the limit would refuse to start the container.
         let may_raise = !engine.is_rootless && locked_memory::may_root_raise();
         let limit = locked_memory::bytes_max().filter(|_| !may_raise);
         let limit = limit.map_or("-1".to_owned(), |bytes| bytes.to_string());
@@ -79,7 +80,7 @@ fn options_for_nccl(engine: &Engine, has_gpu: bool) -> Vec<String> {
     options
 }
 
-/// A script without its comments, which `ps` would show.
+/// A script without its comments. It becomes an argument, so `ps` shows all of it.
 fn shortened(script: &str) -> String {
     let lines = script.lines().map(str::trim_start);
     let lines: Vec<&str> = lines.filter(|line| !line.starts_with('#')).collect();
@@ -87,7 +88,7 @@ fn shortened(script: &str) -> String {
 }
 
 impl Container<'_> {
-    /// - `spool`: the folder of the attempt. Without one, the program is no trial, and reads its standard input.
+    /// - `spool`: the folder of the attempt. `None` for a program that serves a model: it needs its standard input, and has no launcher.
     fn command(&self, program: &[String], spool: Option<&Path>) -> Command {
         let mut command = self.engine.runtime.command();
         match self.engine.runtime {
@@ -129,8 +130,9 @@ impl Container<'_> {
 
     fn add_for_docker(&self, command: &mut Command, spool: Option<&Path>) {
         let engine = self.engine;
-        // A check of the image would run beside the program, and count as a part of it.
+        // The image's HEALTHCHECK would run in the container, and count as a process of the program.
         command.args(["run", "--rm", "--no-healthcheck"]);
+        // If the worker is itself in a container, the program joins the namespaces of that one.
         let around = engine.around.as_ref();
         let sharing = around.filter(|own| own.shares_ipc);
         for (kind, own) in [("network", around), ("ipc", sharing), ("pid", around)] {
@@ -156,7 +158,7 @@ impl Container<'_> {
                     .map(|bytes| format!("--memory={bytes}")),
             );
             let cores: Vec<String> = self.cores.iter().map(usize::to_string).collect();
-            // Users seldom have this controller.
+            // A rootless daemon rarely has the cpuset controller.
             let has_cores = !cores.is_empty() && !engine.is_rootless;
             command.args(has_cores.then(|| format!("--cpuset-cpus={}", cores.join(","))));
         }
@@ -195,15 +197,15 @@ impl Container<'_> {
     fn add_user(&self, command: &mut Command) {
         let engine = self.engine;
         if engine.is_rootless {
+            // In a rootless container, root is the worker's user. The worker's groups have no ids there, so they can only be inherited.
             command.arg("--user=0:0");
-            // The groups have no ids in such a container. It can only inherit them.
             command.args((!engine.has_daemon).then_some("--group-add=keep-groups"));
             return;
         }
         let (user, group) = self.user;
         command.arg(format!("--user={user}:{group}"));
         command.args(own_groups().iter().map(|id| format!("--group-add={id}")));
-        // The image has no name for this id. Python's `getpass`, and with it PyTorch, then needs the variable.
+        // The image's /etc/passwd may lack this id. Without the variable, `getpass.getuser` then fails, which PyTorch calls.
         if user != 0 && !self.variables.contains_key("USER") {
             command.arg("--env=USER=bonfire");
         }
@@ -223,7 +225,7 @@ impl Container<'_> {
     }
 }
 
-/// The further groups of this process.
+/// The supplementary groups of this process.
 fn own_groups() -> Vec<String> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("Groups:"));

@@ -38,7 +38,7 @@ pub struct Image {
     pub digest: String,
     /// Its variable `HOME`, or empty.
     pub home: String,
-    /// The name or id of its user; empty if the runtime does not tell.
+    /// The name or id of its user. Empty with Apptainer.
     pub user: String,
 }
 
@@ -61,7 +61,7 @@ struct Note {
 }
 
 impl Note {
-    /// The answer to a question, from the note if it is about the same question.
+    /// Returns the noted answer if it is for the same question. Otherwise calls `find`, and notes the result.
     fn answer(
         &self,
         question: &str,

@@ -1,15 +1,15 @@
-//! Which paths of the machine a container gets, and which ones a spec names in vain.
+//! Decides which paths in a spec are mounted in its container, and warns of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::spec::Program;
 
-/// Folders with the programs and settings of an image. Paths in them are not mounted, and are meant to be the image's.
+/// Folders with the programs and settings of an image. Paths in them refer to the image, so they get neither a mount nor a warning.
 const OF_IMAGE: [&str; 9] = [
     "/bin", "/dev", "/etc", "/lib", "/lib64", "/proc", "/sbin", "/sys", "/usr",
 ];
-/// Paths in these are not mounted either, but they may be meant to be the machine's.
+/// Paths in these are not mounted either. But the user may mean the machine's, so they can get a warning.
 const OF_BOTH: [&str; 3] = ["/opt", "/run", "/var"];
 /// The most paths that a warning names.
 const NAMED_MAX: usize = 5;
@@ -53,7 +53,8 @@ pub fn warn_of_unmounted(
             lost.insert(format!("{value} ({name})"));
         }
     }
-    // Most paths in a command are the image's, such as /app/train.py or /opt/conda/bin/python. This machine has nothing of those.
+    // Most paths in a command refer to the image, such as /app/train.py. So one only gets a warning if this machine has it or a folder
+    // above it. Folders that every machine has do not count.
     let is_here = |path: &Path| {
         let is_common = |folder: &Path| {
             let is_home = folder == Path::new("/home") || folder == Path::new("/root");

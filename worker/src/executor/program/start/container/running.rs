@@ -20,17 +20,18 @@ use crate::machine::process::tree::{self, CHECK_INTERVAL};
 use crate::protocol::container::{Notes, Owner, is_launcher, launcher_folder, processes};
 use crate::protocol::runtime::Runtime;
 
-/// Time for the engine to start a container. Some copy the whole image first.
+/// How long the engine may take to start a container. Some storage drivers copy the whole image first.
 const START_MAX: Duration = Duration::from_secs(900);
-/// Time for killed processes to end, and for the engine to remove their container by itself.
+/// How long to wait for killed processes to end, and for the engine to remove their container by itself.
 const END_MAX: Duration = Duration::from_secs(10);
 /// The file with the output of the engine's command.
 const MESSAGES: &str = "engine";
-/// What a pipe takes at least.
+/// The smallest capacity that a pipe can have.
 const PIPE_BYTES: usize = 4_096;
 /// The start of the line with which `start.sh` reports a home that it cannot read.
 const UNREADABLE_HOME: &str = "the worker's user may not read the home folder";
 
+/// The container of a trial, from before its start until it is removed.
 pub struct Running {
     runtime: Runtime,
     spool: PathBuf,
@@ -38,18 +39,19 @@ pub struct Running {
     memory_bytes_max: Option<u64>,
     /// The container ends when this is closed.
     orders: Option<File>,
-    /// Keeps the output from ending before the launcher has opened it.
+    /// A write end of the output pipe. Without it, the reader would see the end of the output before the launcher has opened the pipe.
     output: Option<File>,
     notes: Notes,
     began: Instant,
+    /// Whether the program counts as ended without an exit status: it must be killed, or its container has not started in time.
     is_given_up: bool,
 }
 
 impl Running {
-    /// Prepares for the launcher. Returns also the output of the program, and where the engine's command must write. If that shared the
-    /// pipe, the last lines, and with them the last checkpoint, would wait for the engine.
+    /// Creates the launcher's pipes. Also returns a reader for the program's output, and a file for the output of `docker run`. If both
+    /// wrote to one pipe, the last lines and the last checkpoint would have to wait until the engine has removed the container.
     ///
-    /// - `secrets`: variables that only the launcher gets. A shell must allow their names.
+    /// - `secrets`: variables that only the launcher gets. Their names must be valid in a shell.
     pub fn prepare(
         runtime: Runtime,
         spool: &Path,
@@ -68,7 +70,7 @@ impl Running {
         let (mut orders, output) = (make_pipe("orders")?, make_pipe("output")?);
         let line = exports(secrets);
         if line.len() > PIPE_BYTES {
-            // If that is too much, the write fails.
+            // If the pipe cannot grow that much, the write below fails.
             let bytes = i32::try_from(line.len() + PIPE_BYTES).unwrap_or(i32::MAX);
             let _ = fcntl(&orders, FcntlArg::F_SETPIPE_SZ(bytes));
         }
@@ -98,7 +100,7 @@ impl Running {
         }
         match notes.launcher {
             Some(pid) if self.notes.launcher.is_none() && self.is_hidden(pid) => {
-                let text = "the worker cannot see the processes of its containers, so it does not wait for a program behind a shell to save; give both the same process namespace";
+                let text = "the worker cannot see the processes of its containers, so a program that a shell starts gets no time to save; run the worker and the engine in the same PID namespace";
                 outbox.warn("container", text);
             }
             None if !self.is_given_up && self.began.elapsed() > START_MAX => {
@@ -107,12 +109,13 @@ impl Running {
             }
             _ => {}
         }
-        // The program may delete the notes, too.
+        // If the program has deleted the notes, the earlier ones still hold.
         if notes.launcher.is_some() {
             self.notes = notes;
         }
     }
 
+    /// Whether the launcher is in another PID namespace.
     fn is_hidden(&self, launcher: u32) -> bool {
         self.orders.is_some() && !is_launcher(launcher, &self.spool)
     }
@@ -154,7 +157,7 @@ impl Running {
         processes(&self.spool)
     }
 
-    /// Kills all its processes, and ends the launcher and the output. That does not wait for the engine, unless the container is paused.
+    /// Kills the program's processes, and closes the pipes, which ends the launcher. The engine is only needed if the container is paused.
     pub fn kill(&mut self) {
         wait_for(|| {
             let left = self.processes();
@@ -166,7 +169,7 @@ impl Running {
         (self.orders, self.output) = (None, None);
         let launcher = self.notes.launcher;
         self.remove_unless(|| launcher.is_none_or(|pid| !is_launcher(pid, &self.spool)));
-        // A signal to all its processes may end the program before the launcher has noted it.
+        // If all processes of the container get SIGTERM, the program may end before the launcher has noted the signal.
         self.notes.is_stopped |= Notes::read(&self.spool).is_stopped;
     }
 
@@ -193,7 +196,7 @@ impl Running {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Corrects the end that follows from the status. `output`: the last lines.
+    /// Replaces or extends the reason of an end with what is known about the container. `output`: the program's last lines.
     pub fn explain(&self, mut end: AttemptEnd, output: &[String]) -> AttemptEnd {
         let runtime = self.runtime.program();
         if self.notes.launcher.is_none() {
@@ -206,7 +209,7 @@ impl Running {
                 ),
                 false => failed(
                     Failure::Command,
-                    format!("{runtime} has not started the container: {error}"),
+                    format!("{runtime} could not start the container: {error}"),
                 ),
             };
         }
@@ -239,7 +242,7 @@ fn wait_for(is_done: impl Fn() -> bool) -> bool {
     true
 }
 
-/// One line for the launcher to evaluate.
+/// Shell commands that export the variables, in one line.
 fn exports(variables: &[(&String, &String)]) -> String {
     let export = |(name, value): &(&String, &String)| {
         let value = value.replace('\'', r"'\''");

@@ -1,7 +1,8 @@
 # Runs a program in its container. The first three arguments are a folder for the PYTHONPATH, and the HOME and the USER of the image, which
-# may be empty. Lines that begin with # are left out.
+# may be empty. Lines that begin with # are removed before it runs.
 export PYTHONPATH="${PYTHONPATH:+$PYTHONPATH:}$1"
-# The program runs as the worker's user, who may not write to the home of the image. So its own home gets links to what is there.
+# The program runs as the worker's user, who may be unable to write to the image's home folder. So it gets a new home, with links to the
+# files in that one.
 [ -z "$2$3" ] || (
   home=$2
   [ -n "$home" ] || [ ! -r /etc/passwd ] || while IFS=: read -r name _ id _ _ folder _; do
@@ -14,7 +15,7 @@ export PYTHONPATH="${PYTHONPATH:+$PYTHONPATH:}$1"
     # The worker's data folder may be mounted below it.
     case $HOME in "$entry"/*) continue ;; esac
     [ -e "$entry" ] && [ ! -e "$HOME/$name" ] || continue
-    # Libraries add files to folders such as .cache.
+    # Libraries add files to folders such as .cache. So these become real folders, with a link for each file.
     case $name in .*) cp -Rs "$entry" "$HOME/" ;; esac
     [ -e "$HOME/$name" ] || ln -s "$entry" "$HOME/"
   done 2>/dev/null

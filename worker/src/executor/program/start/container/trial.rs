@@ -74,7 +74,7 @@ impl Launch<'_> {
         Ok(image)
     }
 
-    /// The command that runs `program` in a container. With Apptainer, that needs no launcher.
+    /// The command that runs `program` in a container, and for Docker and Podman its launcher.
     pub fn in_container(
         &self,
         image: &Image,
@@ -97,7 +97,7 @@ impl Launch<'_> {
         let is_detached = engine.runtime.is_detached();
         let is_hidden = |(name, value): &(&String, &String)| {
             let is_secret = self.program.secrets.contains(name) || has_secret(value, &self.secrets);
-            // Processes with the mark are killed as those of the program. The engine's and the launcher must not be.
+            // The worker finds and kills a program's processes by `METRICS`, so `docker run` and the launcher must not have it.
             is_detached && is_shell_name(name) && (is_secret || *name == METRICS)
         };
         let (hidden, shown): (Vec<_>, Vec<_>) = all.iter().partition(is_hidden);
@@ -126,7 +126,7 @@ impl Launch<'_> {
         Ok((container.command(program, Some(spool)), launcher))
     }
 
-    /// Each path, and whether the program may change it.
+    /// The paths to mount, each with whether it is writable.
     fn mounts(&self, engine: &Engine) -> Vec<(PathBuf, bool)> {
         let (program, local, variables) = (self.program, self.local, &self.variables.0);
         let named = program.env.keys().chain(&program.env_names);

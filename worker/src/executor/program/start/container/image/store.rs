@@ -28,10 +28,10 @@ impl Images<'_> {
         (self.run)(pull)
     }
 
-    /// The digest of the image that has this tag in its registry, or else of the one that has it here.
+    /// Pulls a tag, and returns the digest of its image. If the pull fails, a local image with that tag is used.
     pub(super) fn pull_tag(&self, name: &str) -> Result<String, String> {
         let _claim = self.claim(name)?;
-        // A tag that an earlier download has made is not a user's.
+        // A tag from an earlier pull of this worker may move. Any other was set by a user, and is restored after the pull.
         let noted = self.path(name, "tag");
         let downloaded = fs::read_to_string(&noted).unwrap_or_default();
         let of_user = self.inspect(name)?.filter(|image| id(image) != downloaded);
@@ -44,14 +44,14 @@ impl Images<'_> {
             Some(own) if id(&own) != id(&found) => {
                 self.tag_again(&own)?;
                 (self.warn)(&format!(
-                    "the image {name} is that of its registry, {}. A worker has another one with this tag, {}, which is not used: \
-                     to use that, push it, or name a file from docker save",
+                    "the image {name} was pulled from its registry ({}). A worker has another one with this tag ({}). \
+                     To use that one, push it, or set image to a file from docker save",
                     describe(&found),
                     describe(&own)
                 ));
             }
             Some(_) => {}
-            // Without the note, it counts as a user's.
+            // If this fails, the next pull treats the tag as a user's.
             None => drop(fs::write(noted, id(&found))),
         }
         if let Err(error) = pulled {
@@ -61,14 +61,15 @@ impl Images<'_> {
             // An image that was built on this machine is in no registry.
             let error = error.lines().next().unwrap_or_default();
             (self.warn)(&format!(
-                "the image {name} is the copy that a worker has, {}, because the download has failed: {error}",
+                "the image {name} is a worker's local copy ({}), because the download has failed: {error}",
                 describe(&found)
             ));
         }
         Ok(digest)
     }
 
-    /// Keeps the other workers of this machine from a tag. They would take it for the registry's when it has just been put back.
+    /// Locks a tag for all workers of this machine. Otherwise one could restore the user's image just after another has pulled the tag,
+    /// and that one would mistake it for the registry's.
     fn claim(&self, name: &str) -> Result<Option<UnixDatagram>, String> {
         let name = format!("bonfire-tag/{}", Digest::of(name.as_bytes()).hex());
         loop {
@@ -84,7 +85,7 @@ impl Images<'_> {
         }
     }
 
-    /// Gives an image the tags that it had. An engine cannot download a tag without moving it.
+    /// Restores the tags of an image. An engine cannot pull a tag without moving it.
     fn tag_again(&self, image: &Value) -> Result<(), String> {
         let tags = image["RepoTags"].as_array().into_iter().flatten();
         for tag in tags.filter_map(Value::as_str) {
@@ -109,11 +110,13 @@ impl Images<'_> {
         let mut load = self.runtime.command();
         load.arg("load").stdin(reader);
         let answer = run(load, self.wait).map_err(cannot("load it"))?;
-        // If the engine has given up first, it has the reason.
+        // A broken pipe means that the engine has failed first, so its error is the one to report.
         if let Ok(Err(error)) = copy.join()
             && error.kind() != io::ErrorKind::BrokenPipe
         {
-            return Err(format!("it is not a whole file from docker save: {error}"));
+            return Err(format!(
+                "it is not a complete file from docker save: {error}"
+            ));
         }
         let printed = answer?;
         let name = loaded_name(&printed).ok_or("it contains no image")?;
@@ -128,12 +131,12 @@ fn id(image: &Value) -> &str {
     image["Id"].as_str().unwrap_or_default()
 }
 
-/// As `docker images` shows it.
+/// The short id, as in `docker images`, and the day of the build.
 fn describe(image: &Value) -> String {
     let short = id(image).trim_start_matches("sha256:").get(..12);
     let day = image["Created"].as_str().and_then(|time| time.get(..10));
     let (short, day) = (short.unwrap_or_default(), day.unwrap_or("an unknown day"));
-    format!("id {short} of {day}")
+    format!("id {short}, built on {day}")
 }
 
 /// The digest of an image in its registry, or else its id.
