@@ -64,22 +64,23 @@ impl Listing {
     /// Too many files match.
     pub fn read(work: &Path, patterns: &[String]) -> io::Result<Listing> {
         let mut listing = Listing::default();
-        for (i, pattern) in patterns.iter().enumerate() {
+        // The program may save meanwhile. With the checkpoints last, a file such as `latest` is never listed without the one that it names.
+        for (i, pattern) in patterns.iter().enumerate().rev() {
             let parts: Vec<&str> = pattern
                 .split('/')
                 .filter(|part| !["", "."].contains(part))
                 .collect();
             let mut found = BTreeSet::new();
             find(work, PathBuf::new(), &parts, &mut found);
+            for path in &found {
+                add_files(work, path, &mut listing.files)?;
+            }
             if i == 0 {
                 listing.checkpoints = found;
             } else {
                 listing.lacks_further |= found.is_empty();
                 listing.others.extend(found);
             }
-        }
-        for path in listing.checkpoints.union(&listing.others) {
-            add_files(work, path, &mut listing.files)?;
         }
         Ok(listing)
     }
@@ -244,5 +245,28 @@ mod tests {
         assert!(writers().is_empty());
         let _writing = fs::File::create(work.join("a.pt")).unwrap();
         assert_eq!(writers(), [std::process::id()]);
+    }
+
+    #[test]
+    fn a_further_file_is_never_ahead_of_the_checkpoints() {
+        let work = tempfile::tempdir().unwrap();
+        let work = work.path();
+        let latest = fs::File::create(work.join("latest")).unwrap();
+        let patterns = ["c-*".to_owned(), "latest".to_owned()];
+        std::thread::scope(|scope| {
+            // The size of `latest` is the number of the newest checkpoint.
+            let program = scope.spawn(|| {
+                for number in 1..=300 {
+                    fs::write(work.join(format!("c-{number}")), "weights").unwrap();
+                    latest.set_len(number).unwrap();
+                }
+            });
+            while !program.is_finished() {
+                let listing = Listing::read(work, &patterns).unwrap();
+                let number = listing.files[Path::new("latest")].bytes;
+                let named = PathBuf::from(format!("c-{number}"));
+                assert!(number == 0 || listing.checkpoints.contains(&named));
+            }
+        });
     }
 }
