@@ -8,7 +8,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::placement::Skip;
-use crate::spec::{Spec, Workdir};
+use crate::spec::{Program, Spec, Workdir};
 
 /// All abilities of this version. To add one, add a row. A name never changes, because workers send it.
 const KNOWN: &[Ability] = &[
@@ -59,6 +59,11 @@ const KNOWN: &[Ability] = &[
         is_needed: |spec| spec.resources.gpu_numbers,
         lack: "give programs the numbers of their GPUs (resources.gpu_numbers): upgrade them",
     },
+    Ability {
+        name: "compressed-images",
+        is_needed: |spec| spec.program.as_deref().is_some_and(has_compressed_image),
+        lack: "load a compressed image file: upgrade them, or unpack it",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 
@@ -73,6 +78,12 @@ pub const RAISED_LIMITS: &str = "raised-limits";
 
 /// It asks for the manifest of prepared rows again for each sweep, and so notices that `gc` has deleted them.
 pub const FRESH_MANIFESTS: &str = "fresh-manifests";
+
+/// Released workers take such a name for that of an image in a registry, unless it begins like a path.
+fn has_compressed_image(program: &Program) -> bool {
+    let is_name = |image: &String| !image.starts_with(['/', '.']) && !image.ends_with(".tar");
+    program.has_image_archive() && program.image.as_ref().is_some_and(is_name)
+}
 
 struct Ability {
     name: &'static str,
@@ -192,6 +203,16 @@ mod tests {
                 format!("kind: sweep\nversion: 1\nname: a\ncommand: [a]\nworkdir: {workdir}");
             let spec = crate::spec::check(text.as_bytes(), &[]).unwrap();
             assert_eq!(Abilities::NONE.check(&spec).is_err(), is_needed);
+        }
+    }
+
+    #[test]
+    fn only_an_image_file_that_looks_like_a_name_needs_an_ability() {
+        for (image, is_needed) in [("a.tgz", true), ("./a.tgz", false), ("a.tar", false)] {
+            let text = format!("kind: sweep\nversion: 1\nname: a\ncommand: [a]\nimage: {image}");
+            let spec = crate::spec::check(text.as_bytes(), &[]).unwrap();
+            let needed = Abilities::needed_by(&spec);
+            assert_eq!(needed.has("compressed-images"), is_needed, "{image}");
         }
     }
 
