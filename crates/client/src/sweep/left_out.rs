@@ -58,6 +58,15 @@ pub fn find(files: &Files, command: &[String]) -> BTreeMap<PathBuf, Option<PathB
     named
 }
 
+/// In any style of YAML, also as JSON.
+fn is_spec(text: &str) -> bool {
+    let is_sweep = |rest: &str| {
+        let value = rest.trim_start_matches(['"', '\'', ':', ' ']);
+        value.starts_with("sweep")
+    };
+    text.split("kind").skip(1).any(is_sweep)
+}
+
 /// The texts in a source file that may be paths. `None` for other files.
 fn named_in(file: &Path) -> Option<Vec<PathBuf>> {
     let extension = file.extension()?.to_str()?;
@@ -67,7 +76,7 @@ fn named_in(file: &Path) -> Option<Vec<PathBuf>> {
     }
     let text = fs::read_to_string(file).ok()?;
     // Specs name their datasets and images, which are uploaded separately.
-    if !is_code && text.lines().any(|line| line.starts_with("kind: sweep")) {
+    if !is_code && is_spec(&text) {
         return None;
     }
     let lines = text
@@ -178,5 +187,6 @@ mod tests {
             "",
         );
         check("a.yaml", "kind: sweep\ndata: { dataset: data/x.csv }", "");
+        check("a.yaml", r#"{"kind": "sweep", "image": "data/x.csv"}"#, "");
     }
 }
