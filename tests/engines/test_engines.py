@@ -157,6 +157,19 @@ def test_a_program_behind_a_shell_may_save_and_then_continues(site, engine, caus
     site.wait_until_clean()
 
 
+def test_a_program_gets_no_second_signal_if_all_processes_of_its_container_had_one(site, engine):
+    site.worker()
+    site.start(f"echo $PPID $$ >$SHARED/pids\n{SAVES}".replace("stop=yes", "stop=yes; echo signal"))
+    engine.run("kill", "--signal=TERM", *engine.containers())
+    site.wait_for_log("its container is being stopped")
+    for pid in (site.shared / "pids").read_text().split():
+        os.kill(int(pid), signal.SIGTERM)
+    site.wait_for_log("saving")
+    (site.shared / "go").touch()
+    site.wait_for_log("from weights")
+    assert site.log().count("] signal") == 1, site.log()
+
+
 @pytest.mark.parametrize("rank", [0, 1])
 def test_all_ranks_start_again_if_the_container_of_one_is_stopped(site, engine, rank):
     site.worker()

@@ -54,6 +54,8 @@ pub struct Notes {
     pub has_program: bool,
     /// Whether somebody else has told the container to stop.
     pub is_stopped: bool,
+    /// Whether that was done with a signal that the program may have got, too.
+    pub is_signalled: bool,
     /// Whether the kernel has killed a process of the container for lack of memory, if that is known.
     pub has_oom_kill: Option<bool>,
     pub status: Option<ExitStatus>,
@@ -79,6 +81,7 @@ impl Notes {
                 ("launcher", Some(pid)) => notes.launcher = u32::try_from(pid).ok(),
                 ("program", _) => notes.has_program = true,
                 ("stop", _) => notes.is_stopped = true,
+                ("signal", _) => (notes.is_stopped, notes.is_signalled) = (true, true),
                 ("oom_kill", kills) if !notes.has_program => earlier_kills = kills,
                 ("oom_kill", kills) => notes.has_oom_kill = Some(kills > earlier_kills),
                 ("ended", Some(code)) => {

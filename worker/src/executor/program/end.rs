@@ -59,7 +59,7 @@ impl Run<'_> {
         }
         let _storing = self.trial.outbox.storing();
         self.started.child.kill_rest();
-        if self.started.child.is_stopped() {
+        if self.note_container_stop() {
             stop.get_or_insert_with(|| Stop::new(true, Instant::now()));
         }
         let lines = self.started.child.finish_log();
@@ -119,10 +119,7 @@ impl Run<'_> {
     fn follow(&mut self, writing: &mut Writing) -> Option<Stop> {
         let mut stop: Option<Stop> = None;
         while !self.started.child.has_ended(self.trial) {
-            // A program that saves and exits must not count as complete.
-            if self.started.child.is_stopped() {
-                self.trial.inbox.push(ExecutorOrder::End { save: true });
-            }
+            self.note_container_stop();
             self.read_metrics(false);
             self.save_watched(None);
             let requested = self.trial.requested_end();
@@ -157,6 +154,19 @@ impl Run<'_> {
             child.wait(self.trial, READ_INTERVAL, stop.is_some());
         }
         stop
+    }
+
+    /// Returns whether somebody else has stopped the container. That counts as an order to end, or a program that then saves and exits
+    /// would be complete.
+    fn note_container_stop(&mut self) -> bool {
+        let is_stopped = self.started.child.is_stopped();
+        if is_stopped {
+            self.trial.inbox.push(ExecutorOrder::End { save: true });
+        }
+        if self.started.child.is_signalled() {
+            self.interrupt();
+        }
+        is_stopped
     }
 
     fn is_past_rung(&self) -> bool {
@@ -207,9 +217,9 @@ impl Run<'_> {
         }
     }
 
-    /// Whether the program has probably had SIGTERM together with this process. A container is not in the worker's control group.
+    /// Whether the program has probably had SIGTERM from somebody else. A container is not in the control group of this process.
     fn has_outside_signal(&self) -> bool {
-        sigterm::is_received() && !self.is_detached
+        (sigterm::is_received() && !self.is_detached) || self.started.child.is_signalled()
     }
 
     /// Must be called when the program gets SIGTERM, from here or from outside.

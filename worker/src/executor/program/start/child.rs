@@ -108,6 +108,11 @@ impl Child {
         self.container.as_ref().is_some_and(Running::is_stopped)
     }
 
+    /// Whether somebody else has sent SIGTERM to its container, and so perhaps to the program.
+    pub fn is_signalled(&self) -> bool {
+        self.container.as_ref().is_some_and(Running::is_signalled)
+    }
+
     pub fn signal(&mut self, signal: Signal) {
         match &mut self.container {
             Some(container) => container.signal(signal),

@@ -22,7 +22,7 @@ exec 6>&1 >>"$bonfire_folder/notes" </dev/null
 # Podman sends the stop signal to all processes. So it is WINCH, which programs ignore, and the executor decides when they get SIGTERM.
 trap 'echo stop' WINCH
 # Without setsid, the program shares this process group. Its `kill 0` would then look like a stop from outside.
-if bonfire_setsid=$(command -v setsid); then trap 'echo stop' HUP INT TERM; else trap : HUP INT TERM; fi
+if bonfire_setsid=$(command -v setsid); then trap 'echo signal' HUP INT TERM; else trap : HUP INT TERM; fi
 echo "launcher $$" || exit 1
 exec 2>/dev/null
 # In POSIX mode, bash prints no message when SIGTERM ends a command. The executor needs that message.

@@ -128,6 +128,10 @@ impl Running {
         self.notes.is_stopped
     }
 
+    pub fn is_signalled(&self) -> bool {
+        self.notes.is_signalled
+    }
+
     /// The exit status of the program, and whether the kernel has killed one of its processes for lack of memory, if that is known.
     pub fn status(&self) -> (ExitStatus, Option<bool>) {
         // At the memory limit, the kernel may kill only the training, and its shell may still exit with 0. That would make a half-written
@@ -170,7 +174,9 @@ impl Running {
         let launcher = self.notes.launcher;
         self.remove_unless(|| launcher.is_none_or(|pid| !is_launcher(pid, &self.spool)));
         // If all processes of the container get SIGTERM, the program may end before the launcher has noted the signal.
-        self.notes.is_stopped |= Notes::read(&self.spool).is_stopped;
+        let last = Notes::read(&self.spool);
+        self.notes.is_stopped |= last.is_stopped;
+        self.notes.is_signalled |= last.is_signalled;
     }
 
     /// Waits for the engine to remove the container, and logs its messages. `is_gone`: whether the engine's command has ended.
