@@ -157,6 +157,22 @@ def test_a_program_behind_a_shell_may_save_and_then_continues(site, engine, caus
     site.wait_until_clean()
 
 
+def test_a_first_checkpoint_that_is_saved_at_the_signal_counts(site):
+    site.worker()
+    script = "[ ! -e last ] || { read w <last; echo $w; exit; }; trap 'echo weights >last; exit' TERM; echo training"
+    site.start(f"{script}; while :; do sleep 0.1; done", checkpoint={"files": "last"})
+    site.engine.run("stop", *site.engine.containers())
+    site.wait_for_log("weights")
+
+
+def test_files_that_are_deleted_with_the_container_are_named(site):
+    site.worker()
+    output, _ = site.run("mkdir -p ~/.cache; for f in a $SHARED/b ~/.cache/c; do echo 1 >$f; done")
+    assert "completed" in output and "deleted with" not in output
+    output, _ = site.run("mkdir /app; echo 1 >/app/model.pt; echo 1 >~/best.pt")
+    assert "such as ~/best.pt, /app/model.pt." in " ".join(output.split())
+
+
 def test_a_program_gets_no_second_signal_if_all_processes_of_its_container_had_one(site, engine):
     site.worker()
     site.start(f"echo $PPID $$ >$SHARED/pids\n{SAVES}".replace("stop=yes", "stop=yes; echo signal"))

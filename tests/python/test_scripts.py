@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from fleet import BONFIRE
+from fleet import BONFIRE, fleet
 from own_checkpoints import check_pause_and_kill, commands_in, write_spec
+from waiting import wait_until
 
 
 @pytest.mark.parametrize("style", ["open", "append", "folder", "save-first"])
@@ -66,3 +67,25 @@ def test_a_checkpoint_of_an_epoch_without_an_evaluation_has_no_value(tmp_path):
     assert [one["value"] for one in json.loads(bonfire("checkpoint", "list", "last", "-o", "json"))] == [None]
     done = subprocess.run([BONFIRE, "checkpoint", "export", "best", "out", "--best"], cwd=tmp_path, capture_output=True)
     assert b"was saved with an evaluation" in done.stderr
+
+
+def test_a_first_checkpoint_that_is_saved_at_the_signal_counts_behind_a_shell(tmp_path):
+    (tmp_path / "train.sh").write_text(
+        "[ ! -e last.pt ] || exec cat last.pt\n"
+        "trap 'echo weights >last.pt; exit' TERM\n"
+        "echo training; while :; do sleep 0.1; done\n"
+    )
+    spec = {"kind": "sweep", "version": 1, "name": "a", "command": ["sh", "-c", "sh train.sh; echo next"]}
+    (tmp_path / "a.yaml").write_text(json.dumps({**spec, "checkpoint": {"files": "last.pt"}}))
+    with fleet(tmp_path / ".fleet") as running:
+
+        def log():
+            return running.run("trial", "logs", "last/0")
+
+        running.run("sweep", "submit", str(tmp_path / "a.yaml"))
+        wait_until(lambda: "a-" in running.run("trial", "list", "last") and "] training" in log())
+        running.run("sweep", "pause", "last")
+        wait_until(lambda: json.loads(running.run("trial", "show", "last/0", "-o", "json"))["state"] == "paused")
+        assert "] next" not in log()
+        running.run("sweep", "resume", "last")
+        wait_until(lambda: "] weights" in log(), details=log)

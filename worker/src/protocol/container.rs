@@ -51,7 +51,7 @@ pub fn launcher_folder(spool: &Path) -> PathBuf {
 pub struct Notes {
     /// Its process id, once the container runs.
     pub launcher: Option<u32>,
-    pub has_program: bool,
+    pub program: Option<u32>,
     /// Whether somebody else has told the container to stop.
     pub is_stopped: bool,
     /// Whether that was done with a signal that the program may have got, too.
@@ -79,10 +79,10 @@ impl Notes {
             let (word, number) = line.split_once(' ').unwrap_or((line, ""));
             match (word, number.parse::<i32>().ok()) {
                 ("launcher", Some(pid)) => notes.launcher = u32::try_from(pid).ok(),
-                ("program", _) => notes.has_program = true,
+                ("program", Some(pid)) => notes.program = u32::try_from(pid).ok(),
                 ("stop", _) => notes.is_stopped = true,
                 ("signal", _) => (notes.is_stopped, notes.is_signalled) = (true, true),
-                ("oom_kill", kills) if !notes.has_program => earlier_kills = kills,
+                ("oom_kill", kills) if notes.program.is_none() => earlier_kills = kills,
                 ("oom_kill", kills) => notes.has_oom_kill = Some(kills > earlier_kills),
                 ("ended", Some(code)) => {
                     is_by_signal |= code == 128 + libc::SIGTERM && !reports_sigterm;
@@ -92,7 +92,7 @@ impl Notes {
                     }));
                 }
                 // Any other line is a message of the shell, such as "Terminated".
-                _ if notes.has_program => is_by_signal = true,
+                _ if notes.program.is_some() => is_by_signal = true,
                 // Before the program starts, the launcher ends a command with SIGTERM as a test.
                 _ => reports_sigterm = true,
             }

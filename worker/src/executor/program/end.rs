@@ -1,6 +1,7 @@
 //! The end of a program. Every end passes [`Run::wait`], whatever its cause: the program ends or is ended, and then all that it has written
 //! is handed to the agent. No time limit applies to that second part, or to the uploads (`agent/supervisor/uploads.rs`).
 
+mod shells;
 mod stop;
 mod writing;
 
@@ -13,10 +14,12 @@ use std::time::{Duration, Instant};
 use bonfire_domain::fault::AttemptEnd;
 use nix::sys::signal::Signal;
 
+use self::shells::Shells;
 use self::stop::{Action, Facts, Stop, Value};
 use self::writing::Writing;
 use super::save::watch::{Activity, Exit};
 use super::start::child::signal_delay;
+use super::start::warn_of_lost_files;
 use super::team::{CHECK_INTERVAL, Team};
 use super::{READ_INTERVAL, Run};
 use crate::executor::sigterm;
@@ -58,6 +61,10 @@ impl Run<'_> {
             self.wait_for_children(stop, &status, &mut writing);
         }
         let _storing = self.trial.outbox.storing();
+        let home = &self.started.folder.home;
+        if let Some(text) = warn_of_lost_files(home, self.started.child.container_root()) {
+            self.trial.outbox.warn("lost-files", &text);
+        }
         self.started.child.kill_rest();
         if self.note_container_stop() {
             stop.get_or_insert_with(|| Stop::new(true, Instant::now()));
@@ -118,6 +125,7 @@ impl Run<'_> {
     /// Returns when the program has ended, with the order to stop if it had one.
     fn follow(&mut self, writing: &mut Writing) -> Option<Stop> {
         let mut stop: Option<Stop> = None;
+        let mut shells: Option<Shells> = None;
         while !self.started.child.has_ended(self.trial) {
             self.note_container_stop();
             self.read_metrics(false);
@@ -141,12 +149,19 @@ impl Run<'_> {
                     // For programs that do not check whether the file exists.
                     Action::Terminate => {
                         self.interrupt();
-                        self.started.child.signal(Signal::SIGTERM);
+                        shells = self.started.child.program().and_then(Shells::terminate);
+                        if shells.is_none() {
+                            self.started.child.signal(Signal::SIGTERM);
+                        }
                     }
                     Action::Kill { after } => {
                         eprintln!("it did not end within {} s and is killed", after.as_secs());
                         self.started.child.signal(Signal::SIGKILL);
                     }
+                }
+                if let Some(is_well) = shells.as_ref().and_then(Shells::have_ended_well) {
+                    stop.have_commands_ended_well = is_well;
+                    shells = None;
                 }
                 self.trial.report_progress();
             }
@@ -232,7 +247,7 @@ impl Run<'_> {
         }
     }
 
-    /// The signal ends a shell before its command, which may still be saving.
+    /// A signal may end a launcher or a shell before its command, which may still be saving.
     fn wait_for_children(
         &mut self,
         stop: &mut Stop,
@@ -266,6 +281,7 @@ impl Run<'_> {
             _ if !is_signalled || stop.is_some_and(|stop| stop.is_expired) => Exit::Failed,
             // The usual exit code of a handler that has done its work.
             Some(code) if code == 128 + libc::SIGTERM => Exit::Clean,
+            _ if stop.is_some_and(|stop| stop.have_commands_ended_well) => Exit::Clean,
             _ => Exit::AfterSignal,
         };
         // For example, the agent has killed it at `limits.no_progress`.

@@ -47,6 +47,8 @@ use crate::protocol::launch::SAME_BINARY;
 use crate::protocol::leftovers::METRICS;
 use crate::protocol::secrets::secrets_of;
 
+pub(super) use self::container::warn_of_lost_files;
+
 /// Environment variable with the address for MLflow's client.
 const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
 /// Environment variable with the path of the restored checkpoint.

@@ -21,7 +21,7 @@ pub fn spare(child: Option<u32>) {
 }
 
 /// The children of a process, except the spared one.
-fn children(pid: u32) -> Vec<u32> {
+pub fn children(pid: u32) -> Vec<u32> {
     let threads = fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()
         .flatten();

@@ -104,6 +104,8 @@ pub struct Stop {
     pub is_signalled: bool,
     /// Whether its time to end is over.
     pub is_expired: bool,
+    /// See [`Shells::have_ended_well`](super::shells::Shells::have_ended_well).
+    pub have_commands_ended_well: bool,
     since: Instant,
     /// The time to end counts from here: from the order, or from the end of the wait for a checkpoint.
     grace_from: Instant,
@@ -122,6 +124,7 @@ impl Stop {
             save,
             is_signalled: false,
             is_expired: false,
+            have_commands_ended_well: false,
             since: now,
             grace_from: now,
             awaited: None,

@@ -2,10 +2,11 @@
 
 use std::io::{self, PipeWriter};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bonfire_domain::fault::{AttemptEnd, EARLIER_LINES, Failure, LostCause};
 use nix::sys::signal::Signal;
@@ -111,6 +112,20 @@ impl Child {
     /// Whether somebody else has sent SIGTERM to its container, and so perhaps to the program.
     pub fn is_signalled(&self) -> bool {
         self.container.as_ref().is_some_and(Running::is_signalled)
+    }
+
+    /// The process id of the program, while it runs.
+    pub fn program(&self) -> Option<u32> {
+        let pid = self
+            .container
+            .as_ref()
+            .map_or(Some(self.pid), Running::program);
+        pid.filter(|pid| self.rest().contains(pid))
+    }
+
+    /// See [`Running::root`].
+    pub fn container_root(&self) -> Option<(PathBuf, SystemTime)> {
+        self.container.as_ref()?.root()
     }
 
     pub fn signal(&mut self, signal: Signal) {

@@ -5,6 +5,7 @@
 //! passes on signals and reports the exit status (`running.rs`).
 
 mod image;
+mod lost;
 mod paths;
 mod running;
 mod serving;
@@ -20,6 +21,7 @@ use crate::protocol::container::{Owner, launcher_folder};
 use crate::protocol::leftovers::METRICS;
 use crate::protocol::runtime::{Engine, Runtime};
 
+pub use self::lost::warn_of_lost_files;
 pub use self::running::Running;
 pub use self::trial::Launcher;
 

@@ -115,7 +115,14 @@ impl Images<'_> {
                     Some(digest) => digest.to_owned(),
                     None => note.answer(sweep, || self.resolve(name))?,
                 };
-                Ok((self.with_digest(name, &digest)?, digest))
+                let found = self.with_digest(name, &digest).map_err(|error| match pinned {
+                    Some(_) => format!(
+                        "the sweep began with its version {digest}, which this worker does not have and cannot pull. Restore that, \
+                         or give the new image another tag, write it into the spec, and run bonfire sweep retry: {error}"
+                    ),
+                    None => error,
+                });
+                Ok((found?, digest))
             }
             ImageSource::File {
                 path,

@@ -52,6 +52,13 @@ pub fn warn_of_unmounted(
         } else if is_named && is_lost(path) && !value.contains(':') {
             lost.insert(format!("{value} ({name})"));
         }
+        // A list, as in `PYTHONPATH`, is not mounted. Its paths may refer to the image, unless this machine has them.
+        if is_named && value.contains(':') && !program.secrets.contains(name) {
+            let paths = value
+                .split(':')
+                .filter(|it| is_lost(Path::new(it)) && exists(Path::new(it)));
+            lost.extend(paths.map(|path| format!("{path} ({name})")));
+        }
     }
     // Most paths in a command refer to the image, such as /app/train.py. So one only gets a warning if this machine has it or a folder
     // above it. Folders that every machine has do not count.
@@ -95,6 +102,7 @@ mod tests {
             ("/var/rows", "train", Some("/var/rows (OUT)")),
             ("a", "--out=/results/a", Some("/results/a (command)")),
             ("a", "train >/results/log", Some("/results/log (command)")),
+            ("/app:/results", "train", Some("/results (OUT)")),
             ("/data/new", "/data/rows.csv", None),
             ("/app:/usr/lib", "/opt/conda/bin/python /app/a.py", None),
             ("/usr/local/cuda", "2>/dev/null", None),

@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use nix::fcntl::{FcntlArg, fcntl};
@@ -124,6 +124,18 @@ impl Running {
         self.notes.status.is_some() || self.is_given_up
     }
 
+    /// Its process id in the engine's PID namespace.
+    pub fn program(&self) -> Option<u32> {
+        self.notes.program
+    }
+
+    /// The path at which this process sees the container's files while that runs, and when it was started.
+    pub fn root(&self) -> Option<(PathBuf, SystemTime)> {
+        let launcher = self.notes.launcher.filter(|pid| !self.is_hidden(*pid))?;
+        let started = SystemTime::now() - self.began.elapsed();
+        Some((format!("/proc/{launcher}/root").into(), started))
+    }
+
     pub fn is_stopped(&self) -> bool {
         self.notes.is_stopped
     }
@@ -151,7 +163,7 @@ impl Running {
 
     /// Signals the program. After SIGKILL it counts as ended, and [`Running::kill`] does the rest.
     pub fn signal(&mut self, signal: Signal) {
-        let can_be_asked = signal != Signal::SIGKILL && self.notes.has_program;
+        let can_be_asked = signal != Signal::SIGKILL && self.notes.program.is_some();
         let orders = self.orders.as_mut().filter(|_| can_be_asked);
         let line = format!("{}\n", signal.as_str().trim_start_matches("SIG"));
         self.is_given_up |= orders.is_none_or(|pipe| pipe.write_all(line.as_bytes()).is_err());

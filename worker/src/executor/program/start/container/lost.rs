@@ -1,0 +1,69 @@
+//! Finds files that a program has written to places that are deleted with its container.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+/// Folders for the system, for packages and for temporary files. Hidden ones are left out, too.
+const SKIPPED_AT_ROOT: [&str; 11] = [
+    "bin", "dev", "etc", "lib", "lib64", "proc", "run", "sys", "tmp", "usr", "var",
+];
+const SKIPPED: [&str; 2] = ["site-packages", "__pycache__"];
+/// An image may have millions of files, so only this many of the topmost ones are looked at.
+const ENTRIES_MAX: usize = 5_000;
+const NAMED_MAX: usize = 3;
+
+/// - `home`: the program's new home folder.
+/// - `root`: that of a container that still runs, and when it was started.
+pub fn warn_of_lost_files(home: &Path, root: Option<(PathBuf, SystemTime)>) -> Option<String> {
+    let in_home = new_files(home, SystemTime::UNIX_EPOCH, |_| false);
+    let mut names: Vec<PathBuf> = in_home.iter().map(|it| Path::new("~").join(it)).collect();
+    if let Some((root, since)) = root {
+        let id = |path: PathBuf| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+        let is_mounted = |path: &Path| id(root.join(path)) == id(Path::new("/").join(path));
+        let is_skipped = |path: &Path| {
+            SKIPPED_AT_ROOT.iter().any(|it| path == Path::new(it)) || is_mounted(path)
+        };
+        let in_root = new_files(&root, since, is_skipped);
+        names.extend(in_root.iter().map(|it| Path::new("/").join(it)));
+    }
+    let names = names
+        .iter()
+        .take(NAMED_MAX)
+        .map(|it| it.display().to_string());
+    let names: Vec<String> = names.collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the program has written files that are deleted with its container, such as {}. To keep them, write them to the working \
+             directory, or to a folder that is named in env",
+            names.join(", ")
+        )
+    })
+}
+
+/// The paths below `folder` of the files that were written after `since`. Links are not followed.
+fn new_files(folder: &Path, since: SystemTime, is_skipped: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
+    let (mut open, mut found) = (VecDeque::from([PathBuf::new()]), Vec::new());
+    let mut entries_left = ENTRIES_MAX;
+    while let Some(parent) = open.pop_front().filter(|_| entries_left > 0) {
+        let entries = fs::read_dir(folder.join(&parent)).into_iter().flatten();
+        for entry in entries.flatten().take(entries_left) {
+            entries_left -= 1;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let Ok(file) = entry.metadata() else { continue };
+            let is_new = file.is_file() && file.modified().is_ok_and(|time| time > since);
+            let path = parent.join(&name);
+            if !(is_new || file.is_dir()) || name.starts_with('.') || SKIPPED.contains(&&*name) {
+                continue;
+            }
+            match is_new {
+                _ if is_skipped(&path) => {}
+                true => found.push(path),
+                false => open.push_back(path),
+            }
+        }
+    }
+    found
+}
