@@ -1,5 +1,4 @@
-//! Counts what a pretrained network has on a GPU. It follows the layers in the engine's `pretrained` and `kernels/gpu`, and
-//! `tests/gpu/test_memory.py` compares the sum with what they allocate.
+//! Counts what a pretrained network has on a GPU. It follows the layers in the engine's `pretrained` and `kernels/gpu`.
 
 use super::VALUE_BYTES;
 use crate::network::{Architecture, Embeddings, Encoder, Family, NetworkInput, Resnet};
