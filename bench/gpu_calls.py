@@ -7,9 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from statistics import mean
 
-from machine import MODELS, Calls, Machine, build_stand_ins
+from machine import MODELS, NETWORKS, Calls, Machine, build_stand_ins, write_networks
 from ptx import follow
-from tiny_networks import CLASSES, write_bert, write_pictures, write_resnet
 
 COUNTS: list[tuple[str, str, Callable[[Calls], int]]] = [
     ("U1 kernel launches", "launches", lambda step: len(step.values("launch"))),
@@ -18,20 +17,6 @@ COUNTS: list[tuple[str, str, Callable[[Calls], int]]] = [
     ("U3 bytes to the GPU", "bytes", lambda step: sum(map(int, step.values("upload")))),
     ("U3 bytes from the GPU", "bytes", lambda step: sum(map(int, step.values("download")))),
 ]
-# The name, the family and the settings of each network of full size.
-NETWORKS = [
-    ("ResNet-50", "resnet", ["data.batch=32"]),
-    ("BERT-base", "bert", ["data.batch=32", "data.text.context=128"]),
-]
-
-
-def write_networks(folder: Path) -> None:
-    """With rows for three steps. The specs use them in place of the tiny networks."""
-    write_resnet(folder / "resnet", bottleneck=True, full_size=True)
-    write_pictures(folder / "pictures", 120)
-    write_bert(folder / "bert", full_size=True)
-    texts = [f"{row} {'the sky ' * 64},{CLASSES[row % 3]}" for row in range(120)]
-    (folder / "texts.csv").write_text("\n".join(["text,label", *texts]))
 
 
 def count(machine: Machine, name: str, kind: str, settings: list[str]) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tiny_networks import write_task
+from tiny_networks import CLASSES, write_bert, write_pictures, write_resnet, write_task
 
 from ptx import Launch
 
@@ -18,6 +18,11 @@ DATA = HERE.parents[1] / "configs" / "data"
 WHEELS = Path(sysconfig.get_path("purelib")) / "nvidia"
 MODELS = ["linear", "mlp", "cnn", "transformer"]
 FAMILIES = ["resnet", "bert"]
+# The name, the family and the settings of each network of full size.
+NETWORKS = [
+    ("ResNet-50", "resnet", ["data.batch=32"]),
+    ("BERT-base", "bert", ["data.batch=32", "data.text.context=128"]),
+]
 
 
 def build_stand_ins(folder: Path) -> Path:
@@ -53,6 +58,15 @@ def write_spec(folder: Path, kind: str) -> Path:
     path = folder / f"{kind}.yaml"
     path.write_text(json.dumps(spec))
     return path
+
+
+def write_networks(folder: Path) -> None:
+    """With rows for three steps. The specs use them in place of the tiny networks."""
+    write_resnet(folder / "resnet", bottleneck=True, full_size=True)
+    write_pictures(folder / "pictures", 120)
+    write_bert(folder / "bert", full_size=True)
+    texts = [f"{row} {'the sky ' * 64},{CLASSES[row % 3]}" for row in range(120)]
+    (folder / "texts.csv").write_text("\n".join(["text,label", *texts]))
 
 
 @dataclass

@@ -11,6 +11,8 @@ mod add;
 mod attention;
 mod batch_norm;
 mod bf16;
+#[cfg(any(feature = "gpu", test))]
+mod blocks;
 mod cast;
 mod conv;
 mod dropout;

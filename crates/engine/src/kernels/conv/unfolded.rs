@@ -8,7 +8,7 @@ use std::ops::Range;
 use burn::tensor::Tensor;
 
 use super::{Axis, Conv};
-use crate::kernels::gpu::dense::{self, column_sums};
+use crate::kernels::gpu::dense::{self, column_sums, product};
 use crate::kernels::operation::gpu::{operation, plain};
 
 /// Maximum number of values that are unfolded at a time, unless one line of windows has more.
@@ -31,8 +31,8 @@ pub(super) fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor
             axes: conv.axes.map(Steps::forward),
         };
         let matrix = weight.clone().reshape([windows.width(), conv.outputs]);
-        let bias = plain::<1>(bias).reshape([1, conv.outputs]);
-        let y = windows.map(|piece| piece.matmul(matrix.clone()) + bias.clone());
+        let bias = plain::<1>(bias);
+        let y = windows.map(|piece| product(piece, matrix.clone(), Some(bias.clone())));
         let backward = move |dy: Tensor<4>, [needs_x, needs_weight, needs_bias]: [bool; 3]| {
             let rows = dy.clone().flatten::<2>(0, 2);
             let dweight = needs_weight.then(|| weight_gradient(&windows, &rows));
@@ -93,7 +93,7 @@ fn input_gradient(conv: Conv, dy: Tensor<4>, weight: Tensor<4>) -> Tensor<4> {
     let matrix = weight
         .permute([0, 2, 5, 1, 3, 4])
         .reshape([windows.width(), high * wide * inputs]);
-    let cells = windows.map(|piece| piece.matmul(matrix.clone()));
+    let cells = windows.map(|piece| product(piece, matrix.clone(), None));
     let strides = axes.map(|axis| axis.stride);
     if strides == [1; 2] {
         return cells;

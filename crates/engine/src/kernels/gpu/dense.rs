@@ -3,7 +3,9 @@
 use burn::tensor::{DType, FloatDType, Int, Tensor, TensorData, module};
 
 use super::as_rows;
+use crate::device::half::is_half;
 use crate::device::ordered::{parts, sum_dim};
+use crate::kernels::blocks;
 use crate::kernels::operation::gpu::{operation, plain};
 
 /// The sum for a weight's gradient is split into parts of at least this many rows.
@@ -26,13 +28,13 @@ pub(in crate::kernels) fn linear<const D: usize>(
     operation(inputs, |[x, weight, bias]| {
         let x = plain::<D>(x);
         let weight = plain::<2>(weight);
-        let y = module::linear(x.clone(), weight.clone(), Some(plain(bias)));
+        let y = product(x.clone(), weight.clone(), Some(plain(bias)));
         let backward = move |dy: Tensor<D>, [needs_x, needs_weight, needs_bias]: [bool; 3]| {
             let rows = as_rows(dy.clone());
             let dbias = needs_bias.then(|| column_sums(rows.clone(), format));
             let dweight =
                 needs_weight.then(|| weight_gradient(as_rows(x.clone()), rows).cast(format));
-            let dx = needs_x.then(|| module::linear(dy, weight.clone().transpose(), None));
+            let dx = needs_x.then(|| product(dy, weight.clone().transpose(), None));
             [
                 dx.map(Tensor::into_dispatch),
                 dweight.map(Tensor::into_dispatch),
@@ -41,6 +43,27 @@ pub(in crate::kernels) fn linear<const D: usize>(
         };
         (y, backward)
     })
+}
+
+/// `x * matrix + bias` without autodiff.
+pub(in crate::kernels) fn product<const D: usize>(
+    x: Tensor<D>,
+    matrix: Tensor<2>,
+    bias: Option<Tensor<1>>,
+) -> Tensor<D> {
+    // In f32, tall results get the same blocks as square ones.
+    if !is_half(&x) {
+        return module::linear(x, matrix, bias);
+    }
+    let ([inputs, outputs], mut shape) = (matrix.dims(), x.dims());
+    let rows: usize = shape[..D - 1].iter().product();
+    let height = blocks::batch_rows(rows, outputs);
+    // A change of shape would keep later operations out of the product's kernel.
+    if D > 1 && height == shape[D.saturating_sub(2)] {
+        return module::linear(x, matrix, bias);
+    }
+    shape[D - 1] = outputs;
+    module::linear(x.reshape([rows / height, height, inputs]), matrix, bias).reshape(shape)
 }
 
 /// Multiplies each column by its factor.
@@ -79,6 +102,10 @@ pub(in crate::kernels) fn embedding(table: Tensor<2>, tokens: Tensor<2, Int>) ->
 pub(in crate::kernels) fn weight_gradient(x: Tensor<2>, dy: Tensor<2>) -> Tensor<2> {
     let [rows, inputs] = x.dims();
     let [_, outputs] = dy.dims();
+    // Batches of the columns of `x` would be copied. The transposed result is wide, and those do not spill.
+    if is_half(&x) && blocks::spills(inputs, outputs) {
+        return weight_gradient(dy, x).transpose();
+    }
     // The result is small, so a single product would keep only a few threads busy.
     let limit = (rows / PART_ROWS).min(PARTS_VALUES / (inputs * outputs));
     let parts = parts(rows, limit);
