@@ -80,8 +80,8 @@ def test_local_updates_on_two_workers_end_with_the_weights_of_one(tmp_path, code
         assert weights(tmp_path) == alone
 
 
-def test_the_speed_of_a_network_with_random_weights_is_measured(tmp_path):
-    """The process that `worker check --speed` starts, with sizes that a software driver can train."""
+def test_the_speed_of_a_network_with_random_weights_is_measured_and_a_step_is_compared(tmp_path):
+    """The processes that `worker check --speed` starts, with sizes that a software driver can train."""
     sizes = {"layers": 1, "heads": 2, "width": 8, "inner_width": 16, "vocabulary": 251, "positions": 8}
     sizes |= {"token_types": 2, "epsilon": 1e-12, "dropout": 0.1, "attention_dropout": 0.1}
     job = {"architecture": {"bert": sizes}, "input": {"bytes": {"context": 8}}, "rows": 2}
@@ -90,3 +90,11 @@ def test_the_speed_of_a_network_with_random_weights_is_measured(tmp_path):
     embeddings, norms, head = (251 + 8 + 2) * 8, 3 * 2 * 8, 9 * 10
     assert speed["parameters"] == embeddings + norms + 4 * 9 * 8 + 9 * 16 + 17 * 8 + head
     assert speed["samples_per_second"] > 0
+    on_gpu, on_cpu = (
+        json.loads(bonfire(tmp_path, "executor", "gpu", json.dumps({"Step": job | {"device": device}})))["Ok"]
+        for device in [job["device"], "cpu"]
+    )
+    assert on_gpu["steps"][0] == pytest.approx(on_cpu["steps"][0], rel=1e-3)
+    assert any(dict(on_cpu["gradients"])["body.words.weight"])
+    for (path, found), (_, expected) in zip(on_gpu["gradients"], on_cpu["gradients"], strict=True):
+        assert found == pytest.approx(expected, rel=1e-2, abs=1e-4), path
