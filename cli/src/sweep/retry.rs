@@ -109,6 +109,9 @@ async fn corrected_spec(
             [] => format!("the command and the files of {path} have not changed"),
             keys => format!("from {path}: new {}", keys.join(", ")),
         });
+        if new.image == old.image && new.local_image().is_none() && old.image_digest.is_some() {
+            note("the image stays that of the first trial: give a rebuilt one another tag");
+        }
         if !new.data_files.is_empty() {
             note("data.files stays as it was submitted: changed data needs a new sweep");
         }
