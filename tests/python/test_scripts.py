@@ -72,10 +72,11 @@ def test_a_checkpoint_of_an_epoch_without_an_evaluation_has_no_value(tmp_path):
 def test_a_first_checkpoint_that_is_saved_at_the_signal_counts_behind_a_shell(tmp_path):
     (tmp_path / "train.sh").write_text(
         "[ ! -e last.pt ] || exec cat last.pt\n"
-        "trap 'echo weights >last.pt; exit' TERM\n"
+        "trap 'echo saving; echo weights >last.pt; exit' TERM\n"
         "echo training; while :; do sleep 0.1; done\n"
     )
-    spec = {"kind": "sweep", "version": 1, "name": "a", "command": ["sh", "-c", "sh train.sh; echo next"]}
+    command = ["sh", "-c", "sh train.sh | tee log; echo next"]
+    spec = {"kind": "sweep", "version": 1, "name": "a", "command": command}
     (tmp_path / "a.yaml").write_text(json.dumps({**spec, "checkpoint": {"files": "last.pt"}}))
     with fleet(tmp_path / ".fleet") as running:
 

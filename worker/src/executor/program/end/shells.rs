@@ -4,6 +4,7 @@
 //! command writes at the signal is whole. So the shell is stopped meanwhile: it starts nothing else, and its commands stay as zombies.
 
 use std::fs;
+use std::os::unix::fs::FileTypeExt;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
@@ -11,6 +12,8 @@ use nix::sys::signal::Signal;
 use crate::machine::process::tree::{CHECK_INTERVAL, children, send};
 
 const SHELLS: [&str; 4] = ["sh", "bash", "dash", "zsh"];
+/// Programs that pass output on, as in `train | tee log`. If they ended first, the next line of the training would end that, too.
+const FILTERS: [&str; 7] = ["tee", "cat", "grep", "sed", "awk", "tail", "ts"];
 /// How long a shell may take to stop.
 const STOP_MAX: Duration = Duration::from_secs(1);
 
@@ -48,6 +51,7 @@ impl Shells {
         for child in children(shell) {
             match is_plain_shell(child) {
                 true => self.stop(child),
+                false if is_filter(child) => {}
                 false => self.commands.push(child),
             }
         }
@@ -99,6 +103,12 @@ fn is_plain_shell(pid: u32) -> bool {
         name => SHELLS.contains(&name),
     };
     is_shell && ["SigCgt:", "SigIgn:"].into_iter().all(lacks_sigterm)
+}
+
+fn is_filter(pid: u32) -> bool {
+    let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+    let input = fs::metadata(format!("/proc/{pid}/fd/0"));
+    FILTERS.contains(&name.trim_end()) && input.is_ok_and(|input| input.file_type().is_fifo())
 }
 
 struct Stat {

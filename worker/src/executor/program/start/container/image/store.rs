@@ -25,7 +25,9 @@ impl Images<'_> {
     pub(super) fn pull(&self, name: &str) -> Result<(), String> {
         let mut pull = self.runtime.command();
         pull.args(["pull", name]);
-        (self.run)(pull)
+        // The user may have built the image with another engine of this machine.
+        let engine = self.runtime.program();
+        (self.run)(pull).map_err(|error| format!("{engine} pull: {error}"))
     }
 
     /// Pulls a tag, and returns the digest of its image. If the pull fails, a local image with that tag is used.
