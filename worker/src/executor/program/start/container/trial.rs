@@ -140,14 +140,24 @@ impl Launch<'_> {
         mounts.retain(|path, _| engine.source_of(path).is_some());
         mounts.insert(self.trial.begin.spool.clone(), true);
         mounts.insert(python_dir(&local.worker_dir), false);
-        let trial = self.folder.work.parent();
-        mounts.extend(trial.map(|trial| (trial.to_owned(), true)));
+        let of_trial = self.folder.work.parent().map(folders_of_members);
+        mounts.extend(of_trial.into_iter().flatten().map(|path| (path, true)));
         // The files in `BONFIRE_DATA` are links.
         let cache = local.data.first().and_then(|file| file.path.parent());
         mounts.extend(cache.map(|cache| (cache.to_owned(), false)));
         mounts.extend(local.data_folder.clone().map(|folder| (folder, false)));
         mounts.into_iter().collect()
     }
+}
+
+/// This folder of a trial, and those of its other members on this worker: `trial-NAME-0`, `trial-NAME-1` and so on. Without containers,
+/// one process can open a path that another has written down, such as that of the latest checkpoint.
+fn folders_of_members(own: &Path) -> Vec<PathBuf> {
+    let name = own.file_name().unwrap_or_default().to_string_lossy();
+    let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    let all = (0_u16..u16::MAX).map(|number| own.with_file_name(format!("{stem}{number}")));
+    let existing = all.take_while(|path| path.is_dir());
+    existing.chain([own.to_owned()]).collect()
 }
 
 fn is_shell_name(name: &str) -> bool {
