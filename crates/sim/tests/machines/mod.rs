@@ -65,6 +65,7 @@ fn a_failure_does_not_count_if_the_worker_of_a_peer_turns_out_to_be_lost() {
         let mut room = Room::new(2, 1);
         let job = room.submit("ann", Some(2 * HOUR), "resources: { gpu: 1, workers: 2 }");
         room.pass(after_s);
+        room.kill(lost);
         room.fail_programs(1 - lost);
         room.pass_without(60, Some(lost));
         room.restart(lost, false);
@@ -82,6 +83,7 @@ fn a_lost_peer_does_not_take_away_the_retries_of_a_failure() {
     let rest = "resources: { gpu: 1, workers: 2 }\nretry: { attempts: 2, lost: 0 }";
     let job = room.submit("ann", Some(2 * HOUR), rest);
     room.pass(HOUR);
+    room.kill(1);
     room.fail_programs(0);
     room.pass_without(60, Some(1));
     room.restart(1, false);

@@ -203,13 +203,19 @@ impl Room {
         self.command(Command::Reopen { worker, device });
     }
 
-    /// The new process has another id and name. `keeps_folder`: it knows the id of the old one.
-    pub fn restart(&mut self, index: usize, keeps_folder: bool) {
+    /// Its programs end with it, and nobody reports that.
+    pub fn kill(&mut self, index: usize) {
         let worker = self.machines[index].info.worker;
         self.runs.retain(|_, run| run.machine != index);
         self.coordinator
             .inbox
             .push_back(Input::Disconnected { worker });
+    }
+
+    /// The new process has another id and name. `keeps_folder`: it knows the id of the old one.
+    pub fn restart(&mut self, index: usize, keeps_folder: bool) {
+        let worker = self.machines[index].info.worker;
+        self.kill(index);
         let machine = &mut self.machines[index];
         machine.info.worker = WorkerId(worker.0 + 1);
         machine.info.name = format!("m{index}-{:04}", worker.0 + 1);
