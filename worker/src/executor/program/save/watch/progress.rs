@@ -408,20 +408,25 @@ impl Progress {
         let last_save = self.before.values().map(|stamp| stamp.changed).max();
         let created = new.map(|(_, stamp)| stamp.changed.saturating_sub(stamp.age));
         let created = created.filter(|time| Some(*time) > last_save).min();
-        let times = files.map(|(file, stamp)| match self.before.get(file) {
+        let times = files.filter_map(|(file, stamp)| match self.before.get(file) {
             // A file that is being truncated has its new size before its new time, for as long as the disk is busy.
-            Some(old) if old.changed == stamp.changed => now,
-            _ => stamp.changed,
+            Some(old) if old.changed == stamp.changed => (stamp.bytes > 0).then_some(now),
+            _ => Some(stamp.changed),
         });
-        let start = earlier.as_ref().map(|save| save.start);
-        let start = start.or(times.clone().chain(created).min()).unwrap_or(now);
+        let timed = earlier.as_ref().filter(|save| save.has_times);
+        let has_times = timed.is_some() || times.clone().next().is_some();
+        let seen_empty = earlier.as_ref().map(|save| save.start);
+        let first = times.clone().chain(created).chain(seen_empty).min();
+        let start = timed.map(|save| save.start).or(first).unwrap_or(now);
         let first_file = times.clone().min().unwrap_or(now);
         self.evaluations.set_first_file(first_file);
         let own = times.max().unwrap_or(now);
         let any = self.current.values().map(|stamp| stamp.changed).max();
         let next_end = |save: &Save| save.next_end(own, any.unwrap_or(own));
-        let (end, has_paused) = earlier.as_ref().map_or((own, false), next_end);
-        self.evaluations.add_save(start..end);
+        let (end, has_paused) = timed.map_or((own, false), next_end);
+        if has_times {
+            self.evaluations.add_save(start..end);
+        }
         let parts: Vec<PathBuf> = parts.iter().map(|part| part.to_path_buf()).collect();
         let is_interrupted = earlier.as_ref().is_some_and(|save| save.is_interrupted);
         let same = earlier.filter(|save| save.parts == parts);
@@ -430,6 +435,7 @@ impl Progress {
             parts,
             start,
             end,
+            has_times,
             has_paused,
             seen: now,
             copy: CopyState::Missing,

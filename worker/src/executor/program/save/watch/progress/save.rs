@@ -16,6 +16,8 @@ pub(super) struct Save {
     /// The first and the last change of its files.
     pub start: Duration,
     pub end: Duration,
+    /// Whether these come from its files. Otherwise they are those of a look, which a busy machine may delay into the next epoch.
+    pub has_times: bool,
     /// Whether the program has done something else since `end`, so that changes of further files no longer move it.
     pub has_paused: bool,
     /// When the files were first seen as they are now.

@@ -10,14 +10,14 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 /// `epoch` a printed epoch, a number waits for so many milliseconds, `blind` lets a second pass without a look, `signal` is SIGTERM, and `exit` an end with
 /// exit code 0, `crash` another one. `start` is the start of the program, `hurry` the order to stop, and `late` a value from 150 ms ago.
 /// `best` is a further file. `restored` makes the files so far the checkpoint from which the program continues. `open` and `closed` say whether
-/// a file is open for writing.
+/// a file is open for writing. `stale` lists the files now for the next look.
 #[track_caller]
 pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
     let mut progress = Progress::new(Files::new(), None, true).with_processes(2);
     let mut files = Files::new();
     let mut now = Duration::from_secs(1_000);
     let (mut step, mut epoch, mut appended) = (0, 0, false);
-    let mut is_open = false;
+    let (mut is_open, mut stale) = (false, None);
     let (mut copy, mut found) = (Vec::new(), Vec::new());
     let mut held: Option<(String, Range<Duration>)> = None;
     let show = |complete: Complete, copy: &[u64]| {
@@ -87,6 +87,8 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
                 .with_delays(progress.delays());
         } else if word == "open" || word == "closed" {
             is_open = word == "open";
+        } else if word == "stale" {
+            stale = Some(files.clone());
         } else if word == "hurry" {
             progress.hurry();
         } else if word == "exit" || word == "crash" {
@@ -100,7 +102,7 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
             let tops = tops.map(|path| path.iter().take(1).collect());
             let listing = Listing {
                 checkpoints: tops.collect(),
-                files: files.clone(),
+                files: stale.take().unwrap_or_else(|| files.clone()),
                 lacks_further: story.contains("best=") && !files.contains_key(Path::new("best")),
                 ..Listing::default()
             };
@@ -335,6 +337,15 @@ fn a_file_that_is_emptied_before_its_time_changes_belongs_to_the_next_evaluation
     check(
         "a=5 100 value 2000 a! 100 a+5 100 value 100 exit",
         &["a [5] at 1", "a [5] at 2"],
+    );
+}
+
+#[test]
+fn an_emptied_file_that_is_seen_late_does_not_belong_to_the_next_epoch() {
+    let epoch = "epoch 800 value 1200";
+    check(
+        &format!("{epoch} a=5 50 {epoch} a! stale a+5 epoch 1 800 value 1200 a=5 100 exit"),
+        &["a [5] at 1", "a [5] at 2", "a [5] at 3"],
     );
 }
 
