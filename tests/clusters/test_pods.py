@@ -66,7 +66,7 @@ print(getpass.getuser(), major.value, os.environ["LD_LIBRARY_PATH"])"""
 
 
 def test_compose_trains_and_logs_no_token(node):
-    compose = "docker compose -f configs/compose.yaml"
+    compose = "docker compose -f configs/compose/compose.yaml"
     (steps,) = [block for block in blocks("docs/reference/install.md") if compose in block]
     node.edit(
         "configs/digits.yaml",

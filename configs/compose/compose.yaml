@@ -1,4 +1,4 @@
-# A coordinator and two workers on one machine: docker compose -f configs/compose.yaml up --detach
+# A coordinator and two workers on one machine: docker compose -f configs/compose/compose.yaml up --detach
 # docs/reference/install.md says how to build the image, and how to submit sweeps.
 name: bonfire
 
