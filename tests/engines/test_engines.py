@@ -167,10 +167,26 @@ def test_a_first_checkpoint_that_is_saved_at_the_signal_counts(site):
 
 def test_files_that_are_deleted_with_the_container_are_named(site):
     site.worker()
-    output, _ = site.run("mkdir -p ~/.cache; for f in a $SHARED/b ~/.cache/c; do echo 1 >$f; done")
+    files = "a $SHARED/b ~/.cache/c /tmp/tmpx7_a /tmp/torchinductor_root/d /var/cache/e /usr/local/lib/f"
+    output, _ = site.run(f"for f in {files}; do mkdir -p $f; echo 1 >$f/new; done")
     assert "completed" in output and "deleted with" not in output
     output, _ = site.run("mkdir /app; echo 1 >/app/model.pt; echo 1 >~/best.pt")
     assert "such as ~/best.pt, /app/model.pt." in " ".join(output.split())
+    for folder in ["/tmp", "/tmp/results", "/var/output", "/usr/src/app"]:
+        output, _ = site.run(f"mkdir -p {folder}; echo 1 >{folder}/model.pt")
+        assert f"such as {folder}/model.pt." in " ".join(output.split())
+
+
+def test_a_mount_that_hides_files_of_the_image_is_named(site, engine):
+    site.worker()
+    (site.shared / "weights").write_text("of the machine")
+    boxed = engine.load(*image_with_tools("two", files={f"{site.shared}/weights"[1:]: b"of the image"}))
+    output, _ = site.run("cat $SHARED/weights")
+    assert "completed" in output and "instead of" not in output
+    output, log = site.run("cat $SHARED/weights", image=boxed)
+    assert f"this worker's {site.shared} instead of the image's" in " ".join(output.split())
+    assert "of the machine" in log
+    site.wait_until_clean()
 
 
 def test_a_program_gets_no_second_signal_if_all_processes_of_its_container_had_one(site, engine):

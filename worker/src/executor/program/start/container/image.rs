@@ -1,6 +1,7 @@
 //! Downloads or converts an image for the runtime of this machine, and finds its digest. All slots of a worker share the result.
 
 mod archive;
+mod hidden;
 mod store;
 
 use std::fs::{self, File, TryLockError};

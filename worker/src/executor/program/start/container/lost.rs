@@ -6,12 +6,26 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// Folders for the system, for packages and for temporary files. Hidden ones are left out, too.
-const SKIPPED_AT_ROOT: [&str; 11] = [
-    "bin", "dev", "etc", "lib", "lib64", "proc", "run", "sys", "tmp", "usr", "var",
+/// Folders of the system and its packages, at the root or below `/usr` or `/usr/local`. Hidden ones are left out, too.
+const OF_SYSTEM: [&str; 12] = [
+    "bin", "dev", "etc", "include", "lib", "lib64", "libexec", "proc", "run", "sbin", "share",
+    "sys",
+];
+const OF_VAR: [&str; 4] = ["cache", "lib/apt", "lib/dpkg", "log"];
+/// The beginnings of the names that libraries give to their scratch files in `/tmp` and `/var/tmp`.
+const SCRATCH: [&str; 9] = [
+    "hsperfdata_",
+    "matplotlib-",
+    "ompi.",
+    "pip-",
+    "pymp-",
+    "tmp",
+    "torchelastic_",
+    "torchinductor_",
+    "wandb-",
 ];
 const SKIPPED: [&str; 2] = ["site-packages", "__pycache__"];
-/// An image may have millions of files, so only this many of the topmost ones are looked at.
+/// An image may have millions of files, so only this many are looked at: those in changed folders, and then the topmost ones.
 const ENTRIES_MAX: usize = 5_000;
 const NAMED_MAX: usize = 3;
 
@@ -23,9 +37,7 @@ pub fn warn_of_lost_files(home: &Path, root: Option<(PathBuf, SystemTime)>) -> O
     if let Some((root, since)) = root {
         let id = |path: PathBuf| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
         let is_mounted = |path: &Path| id(root.join(path)) == id(Path::new("/").join(path));
-        let is_skipped = |path: &Path| {
-            SKIPPED_AT_ROOT.iter().any(|it| path == Path::new(it)) || is_mounted(path)
-        };
+        let is_skipped = |path: &Path| has_no_results(path) || is_mounted(path);
         let in_root = new_files(&root, since, is_skipped);
         names.extend(in_root.iter().map(|it| Path::new("/").join(it)));
     }
@@ -43,6 +55,18 @@ pub fn warn_of_lost_files(home: &Path, root: Option<(PathBuf, SystemTime)>) -> O
     })
 }
 
+/// Whether a path, relative to the root, belongs to the system or is a library's scratch file.
+fn has_no_results(path: &Path) -> bool {
+    let below = |folder: &str| path.strip_prefix(folder).ok().and_then(Path::to_str);
+    let is_in = |folders: &[&str], is_name: &dyn Fn(&str) -> bool| {
+        folders.iter().filter_map(|it| below(it)).any(is_name)
+    };
+    let is_scratch = |name: &str| SCRATCH.iter().any(|start| name.starts_with(start));
+    is_in(&["", "usr", "usr/local"], &|name| OF_SYSTEM.contains(&name))
+        || is_in(&["var"], &|name| OF_VAR.contains(&name))
+        || is_in(&["tmp", "var/tmp"], &is_scratch)
+}
+
 /// The paths below `folder` of the files that were written after `since`. Links are not followed.
 fn new_files(folder: &Path, since: SystemTime, is_skipped: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
     let (mut open, mut found) = (VecDeque::from([PathBuf::new()]), Vec::new());
@@ -53,7 +77,8 @@ fn new_files(folder: &Path, since: SystemTime, is_skipped: impl Fn(&Path) -> boo
             entries_left -= 1;
             let name = entry.file_name().to_string_lossy().into_owned();
             let Ok(file) = entry.metadata() else { continue };
-            let is_new = file.is_file() && file.modified().is_ok_and(|time| time > since);
+            let is_changed = file.modified().is_ok_and(|time| time > since);
+            let is_new = file.is_file() && is_changed;
             let path = parent.join(&name);
             if !(is_new || file.is_dir()) || name.starts_with('.') || SKIPPED.contains(&&*name) {
                 continue;
@@ -61,6 +86,7 @@ fn new_files(folder: &Path, since: SystemTime, is_skipped: impl Fn(&Path) -> boo
             match is_new {
                 _ if is_skipped(&path) => {}
                 true => found.push(path),
+                false if is_changed => open.push_front(path),
                 false => open.push_back(path),
             }
         }

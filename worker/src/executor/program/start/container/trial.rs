@@ -6,6 +6,7 @@ use std::io::{PipeReader, PipeWriter};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 
@@ -17,6 +18,7 @@ use super::paths::{named_paths, warn_of_unmounted};
 use super::running::Running;
 use super::{Container, options_for_nccl};
 use crate::executor::program::{READ_INTERVAL, io_failed};
+use crate::protocol::container::Owner;
 use crate::protocol::frames::ExecutorMessage;
 use crate::protocol::leftovers::METRICS;
 use crate::protocol::runtime::Engine;
@@ -30,6 +32,22 @@ impl Launch<'_> {
     fn engine(&self) -> Result<&Engine, AttemptEnd> {
         let engine = self.local.engine.as_ref();
         engine.ok_or_else(|| failed(Failure::Unusable, "this worker has no container engine"))
+    }
+
+    fn with_images<T>(&self, act: impl FnOnce(&Images<'_>) -> T) -> Result<T, AttemptEnd> {
+        let trial = self.trial;
+        // The download of a large image prints nothing for a long time.
+        let progress = trial.outbox.progress_reporter();
+        Ok(act(&Images {
+            runtime: self.engine()?.runtime,
+            folder: self.local.worker_dir.join("images"),
+            run: &|command| run_to_end(trial, command, &self.secrets, &progress),
+            wait: &|| {
+                progress();
+                trial.inbox.wait_end(READ_INTERVAL).is_none()
+            },
+            warn: &|text| trial.outbox.warn("image", text),
+        }))
     }
 
     /// Gets the image and reports its digest.
@@ -49,20 +67,8 @@ impl Launch<'_> {
                 digest: uploaded.as_ref().map(|file| file.blob.digest),
             },
         };
-        // The download of a large image prints nothing for a long time.
-        let progress = trial.outbox.progress_reporter();
-        let images = Images {
-            runtime: self.engine()?.runtime,
-            folder: local.worker_dir.join("images"),
-            run: &|command| run_to_end(trial, command, &self.secrets, &progress),
-            wait: &|| {
-                progress();
-                trial.inbox.wait_end(READ_INTERVAL).is_none()
-            },
-            warn: &|text| trial.outbox.warn("image", text),
-        };
         let pinned = self.program.image_digest.as_deref();
-        let found = images.ensure(&source, pinned);
+        let found = self.with_images(|images| images.ensure(&source, pinned))?;
         let image = found.map_err(|e| self.failed_step(&format!("image {name}"), &e))?;
         eprintln!("image: {name}, {}", image.digest);
         if pinned.is_none() {
@@ -94,6 +100,7 @@ impl Launch<'_> {
         if let Some(text) = text.filter(|_| self.trial.is_reporter()) {
             self.trial.outbox.warn("mounts", &text);
         }
+        self.warn_of_hidden(image, owner.uid())?;
         let is_detached = engine.runtime.is_detached();
         let is_hidden = |(name, value): &(&String, &String)| {
             let is_secret = self.program.secrets.contains(name) || has_secret(value, &self.secrets);
@@ -126,11 +133,48 @@ impl Launch<'_> {
         Ok((container.command(program, Some(spool)), launcher))
     }
 
+    /// A path in `env` may be meant for the image. If this machine has it too, the program gets the machine's files instead.
+    fn warn_of_hidden(&self, image: &Image, user: u32) -> Result<(), AttemptEnd> {
+        let (engine, spool) = (self.engine()?, &self.trial.begin.spool);
+        let owner = Owner::of(spool.parent().unwrap_or(spool));
+        let options = match engine.runtime.is_detached() {
+            // With the name and the label of the trial's container, this one is also removed after a kill.
+            true => vec![
+                format!("--name={}", owner.name(spool)),
+                format!("--label={}", owner.label()),
+            ],
+            false => Vec::from_iter((user == 0).then(|| "--userns".to_owned())),
+        };
+        let mut paths = self.named_paths();
+        paths.retain(|path| engine.source_of(path).is_some());
+        match self.with_images(|images| images.paths_with_files(image, &paths, &options))? {
+            Ok(hidden) if hidden.is_empty() => {}
+            Ok(hidden) => {
+                let text = format!(
+                    "the program gets this worker's {} instead of the image's files at that path, because env names it. To use the \
+                     image's, set the variable in the image or in command",
+                    hidden.join(" and ")
+                );
+                self.trial.outbox.warn("hidden", &text);
+            }
+            // The attempt must end, and the check's container may still have its name.
+            Err(error) if self.trial.inbox.wait_end(Duration::ZERO).is_some() => {
+                return Err(self.failed_step("image", &error));
+            }
+            Err(error) => eprintln!("cannot check whether mounts hide files of the image: {error}"),
+        }
+        Ok(())
+    }
+
+    /// The files and folders of this machine that the spec's variables name.
+    fn named_paths(&self) -> Vec<PathBuf> {
+        let names = self.program.env.keys().chain(&self.program.env_names);
+        named_paths(names.filter_map(|name| self.variables.0.get(name)))
+    }
+
     /// The paths to mount, each with whether it is writable.
     fn mounts(&self, engine: &Engine) -> Vec<(PathBuf, bool)> {
-        let (program, local, variables) = (self.program, self.local, &self.variables.0);
-        let named = program.env.keys().chain(&program.env_names);
-        let named = named_paths(named.filter_map(|name| variables.get(name)));
+        let (local, variables, named) = (self.local, &self.variables.0, self.named_paths());
         // Such as the file in `NCCL_TOPO_FILE`.
         let of_network = variables.iter().filter(|(name, _)| is_of_network(name));
         let of_network = named_paths(of_network.map(|(_, value)| value));
