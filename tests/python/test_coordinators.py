@@ -9,6 +9,7 @@ from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
+import grpc
 import mlflow
 import pytest
 
@@ -138,6 +139,43 @@ def test_one_becomes_three_and_lost_ones_are_replaced(tmp_path):
     with coordinators(tmp_path, tmp_path / "restored", count=1, more=["--anew"]) as one:
         assert weights(one.run, tmp_path) == expected
         one.run("dataset", "update", "towns")
+
+
+def test_an_upload_that_only_the_leader_has_is_copied_before_it_is_used(three, tmp_path):
+    """As after the coordinator that had its second copy has lost its disk."""
+    spec, own = tmp_path / "one.yaml", ["--data", tmp_path / "own", "--quiet"]
+    spec.write_text("kind: sweep\nversion: 1\nname: one\nmodel: { kind: noop, x: 0.5 }\n")
+    (tmp_path / "best.pt").write_text("weights")
+    for command in [["run", spec], ["trial", "artifact", "add", "one/0", tmp_path / "best.pt"]]:
+        subprocess.run([BONFIRE, *command, *own], check=True, stdout=subprocess.DEVNULL)
+    (blob,) = (file for file in (tmp_path / "own/blobs").iterdir() if file.read_bytes() == b"weights")
+    three.wait()
+    three.worker("one")
+    three.run("run", str(spec), "--quiet")
+    leader = three.leader()
+    shutil.copy(blob, tmp_path / f"{leader}/blobs")
+    request = b"\x0a\x05one/0\x12\x07best.pt\x1a\x20" + bytes.fromhex(blob.name) + b"\x20\x07"
+    with grpc.insecure_channel(f"127.0.0.1:{leader}") as channel:
+        add = channel.unary_unary("/bonfire.v1.Control/AddArtifact")
+        add(request, metadata=[("authorization", f"Bearer {three.token}")])
+    assert sum((tmp_path / f"{port}/blobs" / blob.name).exists() for port in three.ports) >= 2
+
+
+def test_a_new_group_finds_a_leader_with_two_coordinators_although_a_blob_is_lost(tmp_path):
+    first = tmp_path / "first"
+    subprocess.run([BONFIRE, "apply", write_dataset(tmp_path), "--data", first, "--quiet"], check=True)
+    subprocess.run([BONFIRE, "dataset", "update", "towns", "--data", first, "--quiet"], check=True)
+    (lost,) = (file for file in (first / "blobs").iterdir() if file.read_bytes().startswith(b"PAR1"))
+    lost.unlink()
+    with coordinators(tmp_path, first) as three:
+        three.wait()
+        leader = three.leader()
+        followers = [tmp_path / f"{port}.log" for port in three.ports if port != leader]
+        checks = [log.read_text().count("copying missing blobs") for log in followers]
+        for log, before in zip(followers, checks, strict=True):
+            wait_until(lambda log=log, before=before: log.read_text().count("copying missing blobs") > before + 1)
+        three.kill(leader)
+        assert three.leader() != leader
 
 
 def test_named_tokens_are_known_to_all(three):

@@ -261,7 +261,7 @@ pub(crate) async fn check_blobs_exist(
     context: &Context,
     needed: Vec<BlobRef>,
 ) -> Result<(), CommandError> {
-    let missing = context.blobs.missing(needed).await?;
+    let missing = context.missing_blobs(needed).await?;
     match missing.first() {
         Some(first) => Err(CommandError::MissingBlobs {
             count: missing.len(),

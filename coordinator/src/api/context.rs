@@ -1,11 +1,14 @@
 //! Handles and settings that all gRPC and HTTP handlers share.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bonfire_domain::Digest;
 use bonfire_domain::cluster::{SweepState, TrialState};
+use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::leader;
 use bonfire_domain::restore::RestoreMark;
 use tokio_util::sync::CancellationToken;
@@ -17,13 +20,14 @@ use crate::app::{App, AppError, Input, SINGLE_NODE};
 use crate::blobs::Blobs;
 use crate::blobs::janitor::Janitor;
 use crate::config::Limits;
+use crate::config::store::StoreFault;
 use crate::duties::pools::PoolsHandle;
 use crate::duties::replicas::Replicas;
 use crate::observe::clock::Clock;
 use crate::observe::health::{Health, Notice};
 use crate::observe::metrics::{Levels, Metrics};
 use crate::replication::group::Coordinators;
-use crate::replication::replicator::Replicator;
+use crate::replication::replicator::{BlobStore, Replicator};
 use crate::tracking::runs::Runs;
 use crate::tracking::tracker::Tracker;
 use crate::tracking::trial_runs::TrialRuns;
@@ -88,6 +92,41 @@ impl Context {
         let is_full = self.is_full.load(Ordering::Relaxed);
         let disk_full = || is_full.then(|| text.to_owned());
         self.health.problems().or_else(disk_full)
+    }
+
+    /// The missing ones among the blobs that a command needs. When this returns, a majority of the coordinators has the others.
+    pub(crate) async fn missing_blobs(
+        &self,
+        blobs: Vec<BlobRef>,
+    ) -> Result<Vec<Digest>, StoreFault> {
+        let mut doubtful: BTreeSet<Digest> = blobs.iter().map(|blob| blob.digest).collect();
+        let missing = self.blobs.missing(blobs).await?;
+        let replicator = self.replicator.as_ref();
+        let Some(replicator) = replicator.filter(|_| self.blobs.store.is_none()) else {
+            return Ok(missing);
+        };
+        for digest in &missing {
+            doubtful.remove(digest);
+        }
+        // An upload from before this leader began may have been copied to a coordinator that has lost its disk since. A new coordinator
+        // only copies the blobs that the log refers to.
+        replicator.remove_fresh(&mut doubtful);
+        if !doubtful.is_empty() {
+            let unused = self.app.read_local(move |view| {
+                let counts = view.cluster.library().blobs();
+                doubtful.retain(|digest| !counts.is_referenced(digest));
+                doubtful
+            });
+            for digest in unused.await.map_err(StoreFault::unavailable)? {
+                let path = self.blobs.local.path(digest);
+                if !replicator.copy_blob(BlobStore::Fleet, digest, path).await {
+                    return Err(StoreFault::unavailable(
+                        "too few of the coordinators respond",
+                    ));
+                }
+            }
+        }
+        Ok(missing)
     }
 
     /// The metrics for Prometheus.

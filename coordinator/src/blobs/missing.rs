@@ -1,6 +1,8 @@
 //! Finds blobs that this coordinator lacks, because it was not running or is new, and copies them from the others.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::{Cluster, Digest};
@@ -14,6 +16,7 @@ use crate::tracking::runs::Runs;
 /// Minimum time between two checks.
 const PAUSE: Duration = Duration::from_secs(2);
 /// The time between two checks is at least this many times as long as a check, which takes long if there are many blobs.
+/// The time for copying does not count: after an hour of it, the next check would come two days later.
 const PAUSE_FACTOR: u32 = 50;
 
 /// The two blob stores of a coordinator: for the fleet, and for files of runs.
@@ -27,6 +30,7 @@ pub(crate) struct BlobStores {
 
 /// Digests of blobs, and the paths at which to store them.
 type MissingBlobs = Vec<(Digest, PathBuf)>;
+type Missing = [(BlobStore, MissingBlobs); 2];
 
 fn missing_from(
     store: &LocalBlobs,
@@ -49,10 +53,7 @@ impl BlobStores {
     ///
     /// # Errors
     /// The database of runs cannot be read.
-    pub(crate) async fn missing(
-        &self,
-        cluster: Cluster,
-    ) -> Result<[(BlobStore, MissingBlobs); 2], String> {
+    pub(crate) async fn missing(&self, cluster: Cluster) -> Result<Missing, String> {
         let used = if self.has_object_store {
             let segments = cluster.library().segments().values();
             References {
@@ -77,25 +78,26 @@ impl BlobStores {
         result.await.map_err(|e| e.to_string())
     }
 
-    /// Copies missing blobs. Returns those that could not be copied, like [`Replicator::fetch_blobs`].
-    pub(crate) async fn fetch_missing(
-        &self,
-        app: &App,
-        replicator: &Replicator,
-    ) -> Result<Vec<(Digest, usize)>, String> {
+    /// Like [`BlobStores::missing`], for the current state.
+    pub(crate) async fn missing_now(&self, app: &App) -> Result<Missing, String> {
         let cluster = app.snapshot().await.map_err(|e| e.to_string())?;
-        let mut unavailable = Vec::new();
-        for (store, missing) in self.missing(cluster).await? {
-            if !missing.is_empty() {
-                tracing::info!(
-                    blobs = missing.len(),
-                    "copying missing blobs from the other coordinators"
-                );
-            }
-            unavailable.extend(replicator.fetch_blobs(store, missing).await);
-        }
-        Ok(unavailable)
+        self.missing(cluster).await
     }
+}
+
+/// Copies missing blobs. Returns those that could not be copied, like [`Replicator::fetch_blobs`].
+pub(crate) async fn fetch(missing: Missing, replicator: &Replicator) -> Vec<(Digest, usize)> {
+    let mut unavailable = Vec::new();
+    for (store, missing) in missing {
+        if !missing.is_empty() {
+            tracing::info!(
+                blobs = missing.len(),
+                "copying missing blobs from the other coordinators"
+            );
+        }
+        unavailable.extend(replicator.fetch_blobs(store, missing).await);
+    }
+    unavailable
 }
 
 /// The digests of all missing blobs.
@@ -105,11 +107,24 @@ pub(crate) fn digests(missing: &[(BlobStore, MissingBlobs)]) -> Vec<Digest> {
 }
 
 /// Regularly copies missing blobs. Never returns.
-pub(crate) async fn fetch_missing_regularly(stores: BlobStores, app: App, replicator: Replicator) {
+///
+/// - `has_had_all`: is set when this coordinator only lacks blobs that all others lack, too.
+pub(crate) async fn fetch_missing_regularly(
+    stores: BlobStores,
+    app: App,
+    replicator: Replicator,
+    has_had_all: Arc<AtomicBool>,
+) {
     loop {
         let start = Instant::now();
+        let missing = stores.missing_now(&app).await;
+        let pause = PAUSE.max(start.elapsed() * PAUSE_FACTOR);
         // Errors are ignored, because the next check tries again.
-        let _ = stores.fetch_missing(&app, &replicator).await;
-        tokio::time::sleep(PAUSE.max(start.elapsed() * PAUSE_FACTOR)).await;
+        if let Ok(missing) = missing {
+            let unavailable = fetch(missing, &replicator).await;
+            let is_lost = |(_, lacking): &(Digest, usize)| *lacking == replicator.peer_count();
+            has_had_all.fetch_or(unavailable.iter().all(is_lost), Ordering::Relaxed);
+        }
+        tokio::time::sleep(pause).await;
     }
 }

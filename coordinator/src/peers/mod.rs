@@ -31,7 +31,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::{App, Input, MainLoopParts, RaftGroup, RunningLoop, RunsEntries};
 use crate::blobs::janitor::delete_orphans_as_follower;
-use crate::blobs::missing::fetch_missing_regularly;
+use crate::blobs::missing::{fetch, fetch_missing_regularly};
 use crate::config::CoordinatorConfig;
 use crate::config::error::{RunError, StartError};
 use crate::observe::clock::Clock;
@@ -75,6 +75,8 @@ struct Node {
     metrics: Arc<Metrics>,
     /// The group has just begun with the state of one coordinator, and the others may still be copying its blobs.
     is_new_group: AtomicBool,
+    /// This coordinator has finished that.
+    has_had_all_blobs: Arc<AtomicBool>,
 }
 
 impl Node {
@@ -230,8 +232,17 @@ impl Node {
         );
         let deleting = AbortOnDropHandle::new(tokio::spawn(deleting));
         let stores = self.disk.blob_stores();
-        let fetching = fetch_missing_regularly(stores, app.clone(), replicator.clone());
-        let fetching = AbortOnDropHandle::new(tokio::spawn(fetching));
+        let has_had_all = Arc::clone(&self.has_had_all_blobs);
+        let fetching =
+            fetch_missing_regularly(stores, app.clone(), replicator.clone(), has_had_all);
+        let database = runs.clone();
+        let fetching = AbortOnDropHandle::new(tokio::spawn(async move {
+            // The database refers to blobs, too.
+            while runs_follower::is_incomplete(&database) {
+                tokio::time::sleep(COPIES_CHECK_PAUSE).await;
+            }
+            fetching.await;
+        }));
         let mut forwarded = JoinSet::new();
         let (limits, encryption) = (&self.config.limits, &self.disk.encryption);
         // A forwarded connection has two sockets.
@@ -368,12 +379,12 @@ impl Node {
         // The database refers to blobs, too.
         self.disk.runs.catch_up().await;
         let stores = self.disk.blob_stores();
-        let unavailable = stores.fetch_missing(app, replicator).await?;
+        let unavailable = fetch(stores.missing_now(app).await?, replicator).await;
         // Only blobs that a majority has are acknowledged. So a blob is lost if half of the other coordinators lack it, too. In a new
-        // group, a single coordinator may be the only one that has it.
+        // group, a single coordinator may be the only one that has it, until this one has copied all that the group began with.
         let is_new_group = self.is_new_group.load(Ordering::Relaxed);
         let peers = replicator.peer_count();
-        let needed = if is_new_group {
+        let needed = if is_new_group && !self.has_had_all_blobs.load(Ordering::Relaxed) {
             peers
         } else {
             peers.div_ceil(2)

@@ -58,6 +58,7 @@ pub(crate) async fn start(
             peer_server,
             metrics,
             is_new_group: AtomicBool::new(false),
+            has_had_all_blobs: Arc::default(),
         };
         let result = node.run(&shutdown).await;
         shutdown.cancel();

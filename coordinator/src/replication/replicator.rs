@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bonfire_domain::Digest;
@@ -51,6 +51,8 @@ struct Inner {
     own_id: u64,
     peers: Vec<Peer>,
     runtime: Handle,
+    /// Uploads that a majority has, and that no command has asked about yet.
+    fresh: Mutex<BTreeSet<Digest>>,
 }
 
 /// Another coordinator.
@@ -95,6 +97,7 @@ impl Replicator {
             own_id: nodes.own_id,
             peers: nodes.others().filter_map(peer).collect(),
             runtime: Handle::current(),
+            fresh: Mutex::default(),
         }))
     }
 
@@ -108,6 +111,7 @@ impl Replicator {
                 .cloned()
                 .collect(),
             runtime: self.0.runtime.clone(),
+            fresh: Mutex::default(),
         }))
     }
 
@@ -147,6 +151,23 @@ impl Replicator {
             }
         };
         self.majority(copy).await
+    }
+
+    /// Like [`Replicator::copy_blob`], for an upload that a command will refer to.
+    pub(crate) async fn copy_upload(&self, digest: Digest, path: PathBuf) -> bool {
+        let is_copied = self.copy_blob(BlobStore::Fleet, digest, path).await;
+        self.fresh().extend(is_copied.then_some(digest));
+        is_copied
+    }
+
+    /// Removes the blobs that [`Replicator::copy_upload`] has copied, and forgets them.
+    pub(crate) fn remove_fresh(&self, digests: &mut BTreeSet<Digest>) {
+        let mut fresh = self.fresh();
+        digests.retain(|digest| !fresh.remove(digest));
+    }
+
+    fn fresh(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
+        self.0.fresh.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Copies reports to the other coordinators. Returns whether a majority has them.

@@ -29,7 +29,7 @@ use crate::api::context::Context;
 use crate::app::App;
 use crate::config::Limits;
 use crate::observe::metrics::Metrics;
-use crate::replication::replicator::{BlobStore, Replicator};
+use crate::replication::replicator::Replicator;
 
 /// Bodies up to this size are read into memory before they are written.
 pub(super) const SMALL_BLOB_BYTES_MAX: u64 = 1 << 20;
@@ -81,8 +81,9 @@ impl BlobState {
     async fn copy_to_majority(&self, digest: Digest) -> bool {
         match &self.replicator {
             Some(replicator) => {
-                let path = self.blobs.path(digest);
-                replicator.copy_blob(BlobStore::Fleet, digest, path).await
+                replicator
+                    .copy_upload(digest, self.blobs.path(digest))
+                    .await
             }
             None => true,
         }

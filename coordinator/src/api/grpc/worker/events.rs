@@ -93,7 +93,7 @@ async fn check_and_pass_on(session: Session, event: Numbered) -> bool {
     let is_checkpoint = matches!(event.1, WorkerEvent::Checkpointed { .. });
     let condemned = digests.filter(|digest| is_checkpoint && context.app.is_condemned(*digest));
     let condemned: Vec<_> = condemned.collect();
-    let Ok(mut missing) = context.blobs.missing(blobs).await else {
+    let Ok(mut missing) = context.missing_blobs(blobs).await else {
         return false;
     };
     missing.extend(condemned);
