@@ -250,7 +250,12 @@ impl Watch {
         let mut stalls = Stalls::default();
         loop {
             let event = events.recv_timeout(next_look.saturating_duration_since(Instant::now()));
-            stalls.add_delay(next_look.elapsed());
+            let delay = next_look.elapsed();
+            stalls.add_delay(delay);
+            // The stall may have begun at any time of the pause.
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            let since = now.saturating_sub(delay + LOOK_INTERVAL);
+            self.progress.add_stall(since..now);
             match event {
                 Ok(Event::Evaluated(evaluation)) => {
                     if !evaluation.is_repeat {

@@ -27,8 +27,8 @@ has trained on in between. To make it certain, save after each validation";
 const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, because the validation after it paused for five seconds. Let \
 metrics read only the final value, or call bonfire.save after the validation";
 
-const UNDECIDED_VALUE: &str = "a checkpoint has no value, because two evaluations fit it equally well. So it is not kept as the best one. \
-To make it certain, call bonfire.save";
+const UNDECIDED_VALUE: &str = "a checkpoint has no value, because two evaluations fit it equally well. So it is not kept as the best one, \
+and its epoch may be off by one. To make it certain, call bonfire.save";
 
 pub struct Watched {
     watcher: Watcher,

@@ -1,6 +1,7 @@
 //! Finds the evaluation to which a checkpoint belongs: the nearest in time, unless the program has printed another epoch or step between
 //! them. Some programs save before they report a value, others after it. A later value needs evidence of that (`order.rs`).
 
+mod late;
 mod marks;
 mod order;
 
@@ -8,6 +9,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use self::late::Late;
 use self::marks::Marks;
 use self::order::{Order, VALIDATION_FACTOR, may_be_epoch};
 use crate::executor::trial::Position;
@@ -67,6 +69,7 @@ pub(super) struct Evaluations {
     /// Takes the place of the others if no evaluations are expected.
     marks: Marks,
     order: Order,
+    late: Late,
     /// When the first file of the newest save was finished.
     first_file: Duration,
 }
@@ -98,8 +101,15 @@ impl Evaluations {
         if self.latest.len() == EVALUATIONS_MAX {
             self.latest.pop_front();
         }
+        if let (Some(previous), Some(save)) = (self.latest.back(), self.order.newest_save) {
+            self.late.add_epoch(previous.time, save, evaluation.time);
+        }
         self.order.add_value(evaluation.time);
         self.latest.push_back(evaluation);
+    }
+
+    pub fn add_stall(&mut self, stall: Range<Duration>) {
+        self.late.add_stall(stall);
     }
 
     /// Must be called when a save begins or goes on, before its place is asked for.
@@ -258,6 +268,29 @@ impl Evaluations {
                 (!is_before_next && wait > DELAY_MAX).then_some(Doubt::MayBeEarlier),
             ),
         };
+        let may_be_own = |next: &&Evaluation| {
+            nearest.time < next.time
+                && !next.is_repeat
+                && self.order.is_first_after(nearest)
+                && self.late.may_be_late(nearest.time, start, next.time)
+        };
+        if let Some(next) = next.filter(may_be_own) {
+            // If the usual save does not follow that value, this was it. Otherwise the step must stay free for that save.
+            let has_no_other = until > next.time + DELAY_MAX;
+            if !has_no_other && !is_final {
+                return None;
+            }
+            let likely =
+                match has_no_other && (self.late.saves_promptly() || until == Duration::MAX) {
+                    true => self.latest.iter().rfind(|other| other.time == next.time)?,
+                    false => nearest,
+                };
+            return Some(Place::At(Evaluation {
+                value: None,
+                doubt: Some(Doubt::Undecided),
+                ..*likely
+            }));
+        }
         let mut own = self.last_value(nearest, (start, end), (!is_final).then_some(until))?;
         // A move during the save may have been printed before it.
         if is_apart && trains_on && self.has_move(start, end + DELAY_MAX) {

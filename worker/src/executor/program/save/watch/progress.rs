@@ -142,6 +142,11 @@ impl Progress {
         self.evaluations.add(evaluation);
     }
 
+    /// This process did not run at these times.
+    pub fn add_stall(&mut self, stall: Range<Duration>) {
+        self.evaluations.add_stall(stall);
+    }
+
     /// The program has printed a new epoch or step.
     pub fn add_move(&mut self, time: Duration) {
         self.evaluations.add_move(time);
@@ -468,5 +473,7 @@ impl Progress {
     }
 }
 
+#[cfg(test)]
+mod late_tests;
 #[cfg(test)]
 mod tests;

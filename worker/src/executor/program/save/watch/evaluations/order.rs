@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{DELAY_MAX, Evaluation, MOVES_MAX};
 
 /// No epoch is trained within this time, or within such a small part of the time since the last value.
-const AT_ONCE: Duration = Duration::from_millis(50);
+pub(super) const AT_ONCE: Duration = Duration::from_millis(50);
 const AT_ONCE_FACTOR: u32 = 50;
 /// A validation is not taken to last more than this many times as long as the training of an epoch.
 pub(super) const VALIDATION_FACTOR: u32 = 4;
@@ -26,7 +26,7 @@ pub(super) struct Order {
     /// Its saves up to the first one after that value.
     early_saves: Vec<Range<Duration>>,
     /// The starts of its newest save, and of the one before it.
-    newest_save: Option<Duration>,
+    pub newest_save: Option<Duration>,
     save_before: Option<Duration>,
 }
 

@@ -10,7 +10,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 /// `epoch` a printed epoch, a number waits for so many milliseconds, `blind` lets a second pass without a look, `signal` is SIGTERM, and `exit` an end with
 /// exit code 0, `crash` another one. `start` is the start of the program, `hurry` the order to stop, and `late` a value from 150 ms ago.
 /// `best` is a further file. `restored` makes the files so far the checkpoint from which the program continues. `open` and `closed` say whether
-/// a file is open for writing. `stale` lists the files now for the next look.
+/// a file is open for writing. `stale` lists the files now for the next look. `stalled` says that the last 1.2 s were a stall.
 #[track_caller]
 pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
     let mut progress = Progress::new(Files::new(), None, true).with_processes(2);
@@ -76,6 +76,8 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
             progress.add_move(now);
         } else if word == "blind" {
             now += Duration::from_secs(1);
+        } else if word == "stalled" {
+            progress.add_stall(now.saturating_sub(Duration::from_millis(1_200))..now);
         } else if word == "signal" {
             progress.interrupt();
         } else if word == "start" {
