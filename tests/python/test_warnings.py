@@ -135,6 +135,25 @@ kill -CONT $PPID; sleep 0.1
     assert "stalled" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-stall"]
 
 
+def test_a_checkpoint_does_not_get_the_value_before_one_that_is_read_late(tmp_path):
+    # Each of the last two lines is only read after the save that follows it.
+    script = """for epoch in 1 2 3; do
+  sleep 0.3; [ $epoch = 1 ] || kill -STOP $PPID
+  sleep 0.4; echo "Epoch $epoch loss $epoch"; echo $epoch > last.pt
+  sleep 0.4; kill -CONT $PPID
+done
+"""
+    (tmp_path / "train.sh").write_text(script)
+    spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
+    write_spec(tmp_path, command=["sh", "train.sh", "{lr}"], **spec)
+    bonfire = commands_in(tmp_path)
+    bonfire("run", "tune.yaml")
+    last = json.loads(bonfire("checkpoint", "list", "last", "-o", "json"))[-1]
+    bonfire("checkpoint", "export", last["checkpoint"], "exported")
+    assert (tmp_path / "exported").read_text() == "3\n"
+    assert last["epoch"] == 3 and last.get("value") in (None, 3)
+
+
 def test_the_weights_that_may_be_the_best_are_kept_if_the_order_is_unclear(tmp_path):
     # Its start takes as long as an epoch, so its untrained checkpoint looks like that of the first one.
     script = """sleep 1; echo 0 > last.pt; epoch=0

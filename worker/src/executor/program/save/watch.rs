@@ -248,14 +248,15 @@ impl Watch {
         let started = Instant::now();
         let mut next_look = started;
         let mut stalls = Stalls::default();
+        let clock = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let mut awake = clock();
         loop {
-            let event = events.recv_timeout(next_look.saturating_duration_since(Instant::now()));
-            let delay = next_look.elapsed();
-            stalls.add_delay(delay);
-            // The stall may have begun at any time of the pause.
-            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-            let since = now.saturating_sub(delay + LOOK_INTERVAL);
-            self.progress.add_stall(since..now);
+            // It also wakes up during a long pause, to tell that from a stall.
+            let pause = next_look.saturating_duration_since(Instant::now());
+            let event = events.recv_timeout(pause.min(LOOK_INTERVAL));
+            stalls.add_delay(next_look.elapsed());
+            let asleep = std::mem::replace(&mut awake, clock());
+            self.progress.add_stall(asleep..awake);
             match event {
                 Ok(Event::Evaluated(evaluation)) => {
                     if !evaluation.is_repeat {
@@ -273,6 +274,7 @@ impl Watch {
                     return self.finish(exit);
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) if Instant::now() < next_look => {}
                 Err(RecvTimeoutError::Timeout) => {
                     let pause = self.look(true);
                     next_look = Instant::now() + pause;

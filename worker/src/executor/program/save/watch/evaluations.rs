@@ -101,8 +101,9 @@ impl Evaluations {
         if self.latest.len() == EVALUATIONS_MAX {
             self.latest.pop_front();
         }
-        if let (Some(previous), Some(save)) = (self.latest.back(), self.order.newest_save) {
-            self.late.add_epoch(previous.time, save, evaluation.time);
+        if let Some(previous) = self.latest.back() {
+            let values = previous.time..evaluation.time;
+            self.late.add_epoch(values, self.order.last_saves());
         }
         self.order.add_value(evaluation.time);
         self.latest.push_back(evaluation);
@@ -268,23 +269,23 @@ impl Evaluations {
                 (!is_before_next && wait > DELAY_MAX).then_some(Doubt::MayBeEarlier),
             ),
         };
-        let may_be_own = |next: &&Evaluation| {
-            nearest.time < next.time
-                && !next.is_repeat
-                && self.order.is_first_after(nearest)
-                && self.late.may_be_late(nearest.time, start, next.time)
+        let is_first = self.order.is_first_after(nearest);
+        let may_be_own = |other: &&Evaluation| {
+            let is_next = is_first && next.is_some_and(|next| next.time == other.time);
+            !other.is_repeat
+                && (self.late.has_waited(start, other.time)
+                    || (is_next && self.late.is_too_soon(nearest.time, start, other.time)))
         };
-        if let Some(next) = next.filter(may_be_own) {
+        let is_later = |other: &&Evaluation| other.time > nearest.time.max(end);
+        let mut later = self.latest.iter().rev().take_while(is_later);
+        if let Some(late) = later.find(may_be_own) {
             // If the usual save does not follow that value, this was it. Otherwise the step must stay free for that save.
-            let has_no_other = until > next.time + DELAY_MAX;
+            let has_no_other = until > late.time + DELAY_MAX;
             if !has_no_other && !is_final {
                 return None;
             }
-            let likely =
-                match has_no_other && (self.late.saves_promptly() || until == Duration::MAX) {
-                    true => self.latest.iter().rfind(|other| other.time == next.time)?,
-                    false => nearest,
-                };
+            let is_own = has_no_other && (self.late.saves_promptly() || until == Duration::MAX);
+            let likely = if is_own { late } else { nearest };
             return Some(Place::At(Evaluation {
                 value: None,
                 doubt: Some(Doubt::Undecided),

@@ -33,11 +33,18 @@ impl Late {
         self.stalls.push_back(stall);
     }
 
-    /// Takes the times of two values, and the start of the last save before the second one.
-    pub fn add_epoch(&mut self, previous: Duration, save: Duration, next: Duration) {
-        let epoch = next.saturating_sub(save);
-        let is_prompt = previous <= save + AT_ONCE && save <= previous + DELAY_MAX;
-        if is_prompt && epoch > DELAY_MAX {
+    /// Takes the times of two values, and the starts of the last saves. That of the second value may already be among them.
+    pub fn add_epoch(
+        &mut self,
+        values: Range<Duration>,
+        mut saves: impl Iterator<Item = Duration>,
+    ) {
+        let is_prompt =
+            |save: &Duration| values.start <= *save + AT_ONCE && *save <= values.start + DELAY_MAX;
+        let epoch = saves
+            .find(is_prompt)
+            .map(|save| values.end.saturating_sub(save));
+        if let Some(epoch) = epoch.filter(|epoch| *epoch > DELAY_MAX) {
             self.prompt_saves = self.prompt_saves.saturating_add(1);
             self.shortest_epoch = Some(self.shortest_epoch.unwrap_or(epoch).min(epoch));
         }
@@ -48,14 +55,18 @@ impl Late {
         self.prompt_saves >= HABIT_MIN
     }
 
-    /// Whether the value at `next` may be older than the save that began at `save`, after the value at `previous`.
-    pub fn may_be_late(&self, previous: Duration, save: Duration, next: Duration) -> bool {
-        let has_waited =
-            |stall: &Range<Duration>| stall.start <= save && next <= stall.end + AT_ONCE;
-        // A busy disk or a container may hold up only the output. If the program itself was slow to save, a whole epoch follows.
-        let is_too_soon = |epoch: Duration| next.saturating_sub(save) < epoch * 3 / 4;
-        let is_unusual = self.saves_promptly() && save > previous + DELAY_MAX;
-        self.stalls.iter().any(has_waited)
-            || (is_unusual && self.shortest_epoch.is_some_and(is_too_soon))
+    /// Whether one stall has lasted from the start of a save until a value was read.
+    pub fn has_waited(&self, save: Duration, value: Duration) -> bool {
+        let mut stalls = self.stalls.iter();
+        stalls.any(|stall| stall.start <= save && save < stall.end && value <= stall.end + AT_ONCE)
+    }
+
+    /// Whether a save lacks the value that it usually has, and the next one comes too soon for an epoch. A busy disk or a container may
+    /// hold up only the output. If the program itself was slow to save, a whole epoch follows.
+    pub fn is_too_soon(&self, previous: Duration, save: Duration, next: Duration) -> bool {
+        let is_short = |epoch: Duration| next.saturating_sub(save) < epoch * 3 / 4;
+        self.saves_promptly()
+            && save > previous + DELAY_MAX
+            && self.shortest_epoch.is_some_and(is_short)
     }
 }

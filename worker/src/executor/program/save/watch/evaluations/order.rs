@@ -26,7 +26,7 @@ pub(super) struct Order {
     /// Its saves up to the first one after that value.
     early_saves: Vec<Range<Duration>>,
     /// The starts of its newest save, and of the one before it.
-    pub newest_save: Option<Duration>,
+    newest_save: Option<Duration>,
     save_before: Option<Duration>,
 }
 
@@ -44,6 +44,11 @@ impl Order {
             self.early_saves.pop_if(|last| last.start == save.start);
             self.early_saves.push(save);
         }
+    }
+
+    /// The starts of the last two saves.
+    pub fn last_saves(&self) -> impl Iterator<Item = Duration> {
+        self.newest_save.into_iter().chain(self.save_before)
     }
 
     /// The last save before the first value.
