@@ -29,6 +29,7 @@ use self::environment::Environment;
 use self::preloader::Preloader;
 use self::variables::Variables;
 use super::folder::{Folder, Origin};
+use super::report::log::OnStall;
 use super::report::printed::Printed;
 use super::report::sources::{Sources, first_printed_epoch};
 use super::save::shards::Shards;
@@ -147,7 +148,11 @@ pub(super) fn start(
     };
     command.current_dir(&launch.folder.work);
     cores.restrict(&mut command);
-    let child = launch.spawn(command, launcher, preloader, &cores)?;
+    let on_stall = match &watched {
+        Some(watched) => watched.on_stall(),
+        None => Box::new(|_| {}),
+    };
+    let child = launch.spawn(command, launcher, preloader, &cores, on_stall)?;
     Ok(Started {
         folder: launch.folder,
         variables: launch.variables,
@@ -305,6 +310,7 @@ impl<'a> Launch<'a> {
         launcher: Option<Launcher>,
         preloader: Option<&mut Preloader>,
         cores: &Cores,
+        on_stall: OnStall,
     ) -> Result<Child, AttemptEnd> {
         let metrics = PrintedMetrics::new(&self.program.metrics);
         let metrics = metrics.map_err(|e| failed(Failure::Unusable, e))?;
@@ -336,9 +342,9 @@ impl<'a> Launch<'a> {
                         &output,
                     )
                 };
-                Child::start_with(fork, None, trial, secrets, on_line)
+                Child::start_with(fork, None, trial, secrets, (on_line, on_stall))
             }
-            None => Child::start(command, launcher, trial, secrets, on_line),
+            None => Child::start(command, launcher, trial, secrets, (on_line, on_stall)),
         };
         started.map_err(|e| match trial.requested_end() {
             Some(save) => AttemptEnd::on_order(save),
@@ -362,7 +368,13 @@ fn run_to_end(
     secrets: &[String],
     on_wait: impl Fn(),
 ) -> Result<(), String> {
-    let child = Child::start(command, None, trial, secrets.to_vec(), |_| {});
+    let child = Child::start(
+        command,
+        None,
+        trial,
+        secrets.to_vec(),
+        (|_: &str| {}, Box::new(|_| {})),
+    );
     let mut child = child.map_err(|e| e.to_string())?;
     while !child.has_ended(trial) {
         if trial.requested_end().is_some() {

@@ -1,8 +1,13 @@
 //! Writes a program's output to the trial's log, without secrets. Also returns the last lines, for the description of a failure.
 
 use std::collections::VecDeque;
-use std::io::{BufRead, BufReader, PipeReader, Write};
+use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
+use std::ops::Range;
+use std::os::fd::AsFd;
 use std::thread::JoinHandle;
+use std::time::{Duration, SystemTime};
+
+use nix::poll::{PollFd, PollFlags, poll};
 
 use crate::protocol::secrets::redact;
 
@@ -12,6 +17,40 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 const LIVE_BYTES_MAX: u64 = 16 << 20;
 /// Maximum number of lines that are logged at the end.
 const TAIL_LINES: usize = 1_000;
+/// The pipe is looked at this often. Twice as long without a look is a stall.
+const LOOK_MS: u16 = 50;
+
+/// Gets the times, counted from 1970, at which output may have waited in the pipe.
+pub type OnStall = Box<dyn Fn(Range<Duration>) + Send>;
+
+/// A pipe that notices when it is not read: the machine is busy, or the log cannot be passed on.
+struct TimedPipe {
+    pipe: PipeReader,
+    last_look: Duration,
+    on_stall: OnStall,
+}
+
+fn clock() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+impl Read for TimedPipe {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let ready = poll(
+                &mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)],
+                LOOK_MS,
+            );
+            let before = std::mem::replace(&mut self.last_look, clock());
+            if self.last_look > before + 2 * Duration::from_millis(LOOK_MS.into()) {
+                (self.on_stall)(before..self.last_look);
+            }
+            if ready != Ok(0) {
+                return self.pipe.read(buffer);
+            }
+        }
+    }
+}
 
 pub struct Log {
     thread: JoinHandle<Vec<String>>,
@@ -26,8 +65,13 @@ impl Log {
         pipe: PipeReader,
         secrets: Vec<String>,
         on_output: impl Fn() + Send + 'static,
-        mut on_line: impl FnMut(&str) + Send + 'static,
-    ) -> std::io::Result<Log> {
+        (mut on_line, on_stall): (impl FnMut(&str) + Send + 'static, OnStall),
+    ) -> io::Result<Log> {
+        let pipe = TimedPipe {
+            pipe,
+            last_look: clock(),
+            on_stall,
+        };
         let thread = std::thread::Builder::new().name("log".into());
         let thread = thread.spawn(move || {
             let mut pipe = BufReader::new(pipe);
@@ -114,7 +158,7 @@ impl Lines {
 
 fn print(line: &str) {
     // Fails only if the agent is gone.
-    let _ = std::io::stderr().write_all(line.as_bytes());
+    let _ = io::stderr().write_all(line.as_bytes());
 }
 
 /// What a terminal shows of a line in the end. Progress bars overwrite what they have printed before, and the log cuts long lines.
@@ -127,12 +171,35 @@ fn last_shown(line: &str) -> &str {
 mod tests {
     use super::*;
 
+    fn ignored() -> (impl FnMut(&str), OnStall) {
+        (|_: &str| {}, Box::new(|_| {}))
+    }
+
+    #[test]
+    fn the_time_that_a_line_waits_behind_another_is_a_stall() {
+        let (pipe, mut writer) = io::pipe().unwrap();
+        let (sender, stalls) = std::sync::mpsc::channel();
+        let (begins, begun) = std::sync::mpsc::channel();
+        let on_line = move |_: &str| {
+            begins.send(clock()).unwrap();
+            std::thread::sleep(3 * Duration::from_millis(LOOK_MS.into()));
+        };
+        let on_stall: OnStall = Box::new(move |stall| sender.send(stall).unwrap());
+        let log = Log::start(pipe, Vec::new(), || {}, (on_line, on_stall)).unwrap();
+        writer.write_all(b"first\n").unwrap();
+        let held_up = begun.recv().unwrap();
+        writer.write_all(b"second\n").unwrap();
+        drop(writer);
+        log.finish();
+        assert!(stalls.iter().any(|stall| stall.contains(&held_up)));
+    }
+
     #[test]
     fn output_without_a_line_break_is_noticed() {
-        let (pipe, mut writer) = std::io::pipe().unwrap();
+        let (pipe, mut writer) = io::pipe().unwrap();
         let (sender, noticed) = std::sync::mpsc::channel();
         let on_output = move || sender.send(()).unwrap_or_default();
-        let log = Log::start(pipe, Vec::new(), on_output, |_| {}).unwrap();
+        let log = Log::start(pipe, Vec::new(), on_output, ignored()).unwrap();
         writer.write_all(b"\r10 %").unwrap();
         noticed.recv().unwrap();
         drop(writer);
@@ -150,8 +217,8 @@ mod tests {
 
     #[test]
     fn secrets_in_long_lines_are_redacted() {
-        let (pipe, mut writer) = std::io::pipe().unwrap();
-        let log = Log::start(pipe, vec!["hunter2".to_owned()], || {}, |_| {}).unwrap();
+        let (pipe, mut writer) = io::pipe().unwrap();
+        let log = Log::start(pipe, vec!["hunter2".to_owned()], || {}, ignored()).unwrap();
         let start = "x".repeat(LINE_BYTES_MAX - 3);
         writer.write_all(start.as_bytes()).unwrap();
         writer.write_all(b"hunter2 y").unwrap();

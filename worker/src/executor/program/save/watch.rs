@@ -29,6 +29,7 @@ use self::stall::Stalls;
 use super::shards::delete;
 use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{Folder, Origin};
+use crate::executor::program::report::log::OnStall;
 use crate::executor::program::team::Handle;
 use crate::executor::trial::Trial;
 use crate::machine::process::tree::descendants;
@@ -77,6 +78,7 @@ pub enum Exit {
 enum Event {
     Evaluated(Evaluation),
     Moved(Duration),
+    Stalled(Range<Duration>),
     Hurried,
     Signalled,
     Ended(Exit),
@@ -175,6 +177,13 @@ impl Watcher {
         self.send(Event::Moved(time));
     }
 
+    /// For the reader of the program's output.
+    pub fn on_stall(&self) -> OnStall {
+        let events = self.events.clone();
+        // Fails only after the program's end.
+        Box::new(move |times| drop(events.send(Event::Stalled(times))))
+    }
+
     /// There is an order to end the program.
     pub fn hurry(&self) {
         self.send(Event::Hurried);
@@ -265,6 +274,7 @@ impl Watch {
                     self.add_evaluation(evaluation);
                 }
                 Ok(Event::Moved(time)) => self.progress.add_move(time),
+                Ok(Event::Stalled(times)) => self.progress.add_stall(times),
                 Ok(Event::Hurried) => self.progress.hurry(),
                 Ok(Event::Signalled) => self.progress.interrupt(),
                 Ok(Event::Ended(exit)) => {

@@ -8,6 +8,7 @@ use super::checkpoint::PendingCheckpoint;
 use super::shards::delete;
 use super::watch::{Activity, Doubt, Evaluation, Exit, Found, Place, Watcher};
 use crate::executor::program::Run;
+use crate::executor::program::report::log::OnStall;
 use crate::executor::program::report::metrics::MetricsLine;
 use crate::executor::trial::Position;
 
@@ -47,6 +48,10 @@ pub struct Watched {
 }
 
 impl Watched {
+    pub fn on_stall(&self) -> OnStall {
+        self.watcher.on_stall()
+    }
+
     /// `saved_step`: that of the checkpoint from which the program continues.
     pub fn new(watcher: Watcher, saved_step: Option<u64>) -> Watched {
         Watched {

@@ -142,7 +142,7 @@ impl Progress {
         self.evaluations.add(evaluation);
     }
 
-    /// This process did not run at these times.
+    /// This process did not run at these times, or did not read the output.
     pub fn add_stall(&mut self, stall: Range<Duration>) {
         self.evaluations.add_stall(stall);
     }

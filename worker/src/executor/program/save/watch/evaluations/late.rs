@@ -15,7 +15,7 @@ const HABIT_MIN: u32 = 3;
 
 #[derive(Default)]
 pub(super) struct Late {
-    /// When this process did not run.
+    /// When this process did not run, or did not read the output.
     stalls: VecDeque<Range<Duration>>,
     /// The number of saves right at a value, and the shortest time from one of them to the next value.
     prompt_saves: u32,
@@ -61,8 +61,8 @@ impl Late {
         stalls.any(|stall| stall.start <= save && save < stall.end && value <= stall.end + AT_ONCE)
     }
 
-    /// Whether a save lacks the value that it usually has, and the next one comes too soon for an epoch. A busy disk or a container may
-    /// hold up only the output. If the program itself was slow to save, a whole epoch follows.
+    /// Whether a save lacks the value that it usually has, and the next one comes too soon for an epoch. A pipe such as `| tee` may
+    /// hold up the output. If the program itself was slow to save, a whole epoch follows.
     pub fn is_too_soon(&self, previous: Duration, save: Duration, next: Duration) -> bool {
         let is_short = |epoch: Duration| next.saturating_sub(save) < epoch * 3 / 4;
         self.saves_promptly()
