@@ -5,6 +5,7 @@ BONFIRE_JUDGE_SEEDS sets the number of tables on which LightGBM judges.
 
 import json
 import os
+import re
 
 import numpy as np
 import pandas as pd
@@ -13,6 +14,7 @@ import pytest
 from fleet import fleet
 from judges import boosting, outside
 from judges.kinds import Case
+from judges.times import of_lightgbm, sales
 
 SEEDS = max(5, int(os.environ.get("BONFIRE_JUDGE_SEEDS", "0")))
 
@@ -143,11 +145,101 @@ def test_a_placeholder_does_not_hide_dates(case, placeholder):
     assert rmse(predict(case, trial, new, in_unit)[0], new) < 0.2
 
 
-def test_dates_without_separators_are_not_taken_for_seconds_in_silence(case):
+def advice(notes):
+    """The settings that notes name, as flags."""
+    settings = re.findall(r"(?:set|and) (data\.\w+): (\{.*?\}|\[.*?\]|\d)", notes)
+    return [f"--set={key}={value}" for key, value in settings]
+
+
+@pytest.mark.parametrize("seed", range(SEEDS if SEEDS > 5 else 3))
+def test_the_advice_of_init_follows_trends_and_seasons_as_lightgbm_does(case, seed):
+    table = sales(seed)
+    flags = advice(case.attempt("init", case.write("sales", table.written(table.old)), "--label", "label").stderr)
+    assert [flag.split("=")[1] for flag in flags] == ["data.split", "data.features"]
+    # The search is replaced by the settings that LightGBM gets.
+    spec = case.folder / "sales.yaml"
+    spec.write_text(spec.read_text().split("\nsearch:")[0])
+    done = case.attempt("run", spec.name, *flags, f"--set=train.epochs={boosting.ROUNDS}")
+    assert done.returncode == 0 and not advice(done.stderr), done.stderr
+    trial = case.json("trial", "refit", "best")["best"]["trial"]
+    predicted, notes, description = predict(case, trial, table.written(table.new), {"time": table.numbers()})
+    assert "month" in [one["part"] for one in description["preprocessing"][0]["parts"]]
+    assert rmse(predicted, table.new) < 1.3 * rmse(of_lightgbm(table), table.new) and "note:" not in notes
+
+
+@pytest.mark.parametrize(
+    ("form", "days", "note", "before", "after"),
+    [
+        ("%Y%m%d", 200, "read as plain numbers", [], ["weekday", "day"]),
+        ("%Y-%m-%d", 365, "the month is no feature", ["weekday", "day"], ["weekday", "day", "month", "month_day"]),
+    ],
+)
+def test_an_unchanged_spec_keeps_its_inputs_and_gets_a_note(case, form, days, note, before, after):
+    days = pd.date_range("2023-01-01", periods=days)
+    rows = pd.DataFrame({"day": days.strftime(form), "label": np.random.default_rng(0).random(len(days))})
+    case.spec["data"] = {"dataset": case.write("rows", rows), "label": "label", "split": {"by": "none"}}
+    command, flags = case.run_command(train__evaluate="never"), []
+    for parts in (before, after):
+        notes = case.attempt(*command, *flags).stderr
+        assert (note in notes) == (not flags), notes
+        case.text("checkpoint", "export", "last", f"{len(flags)}.safetensors")
+        (encoding,) = json.loads((case.folder / f"{len(flags)}.json").read_text())["preprocessing"]
+        assert [one["part"] for one in encoding.get("parts", [])] == parts
+        flags = advice(notes)
+
+
+def test_a_trend_that_the_split_hides_gets_a_note(case):
+    rows = sales(4).old.assign(remark=None)
+    split = {"by": "time", "column": "time"}
+    case.spec["data"] = {"dataset": case.write("rows", rows), "label": "label", "split": split}
+    flags = advice(case.attempt(*case.run_command()).stderr)
+    assert flags == ['--set=data.features=["*", time]', "--set=data.drop=[remark]"]
+    done = case.attempt("validate", "spec.yaml", *flags)
+    assert done.returncode == 0 and "changes over time" not in done.stderr, done.stderr
+    case.write("rows", rows.assign(label=np.random.default_rng(0).permutation(rows["label"])))
+    assert "changes over time" not in case.attempt("validate", "spec.yaml").stderr
+
+
+@pytest.mark.parametrize("form", ["%Y%m%d", "%Y-%m-%d"])
+def test_dates_with_and_without_separators_are_the_same(case, form):
     days = pd.date_range("2024-01-01", periods=200)
-    rows = pd.DataFrame({"day": days, "x": np.arange(200) % 3, "label": days.day_of_week + 0.5})
-    compact = rows.assign(day=days.strftime("%Y%m%d"))
-    trial = train(case, rows, train__epochs=3, data__split={"by": "time", "column": "day"})
-    assert "far outside" in case.attempt("predict", trial, case.write("new", compact), "predicted.csv").stderr
-    done = case.attempt(*case.run_command(data__dataset="new.csv", data__dates=["day"]))
-    assert done.returncode == 2 and "write dates as in 2024-08-18" in done.stderr, done.stderr
+    rows = pd.DataFrame({"day": days, "label": days.day_of_week + 0.5})
+    trial = train(case, rows.assign(day=days.strftime(form)), data__dates=["day"], data__drop=["day"])
+    rows.to_parquet(case.folder / "typed.parquet")
+    compact = case.write("compact", rows.assign(day=days.strftime("%Y%m%d")))
+    for file in [compact, case.write("iso", rows), "typed.parquet"]:
+        assert case.json("evaluate", trial, file)["metrics"]["rmse"] < 0.01, file
+
+
+@pytest.mark.parametrize("offset", ["", "+02:00"])
+def test_new_rows_that_are_written_otherwise_get_a_note_everywhere(case, offset):
+    times = pd.date_range("2024-01-01", periods=200, freq="7h")
+    rows = pd.DataFrame({"time": times.astype(str) + offset, "label": times.hour + 0.5})
+    trial = train(case, rows, train__epochs=3, data__offsets=["time"] if offset else [])
+    other = ("2024-03-01 08:00", "have no offset") if offset else ("2024-03-01 08:00-05:00", "converted to UTC")
+    with outside.served(case, trial) as address:
+        for time, note in [(f"2024-03-01 08:00{offset}", ""), other, (f"01/03/2024 08:00{offset}", "month/day/year")]:
+            file = case.write("new", pd.DataFrame({"time": [time], "label": 1.0}))
+            served = outside.post(address, "/v1/predict", {"rows": [{"time": time}]}).get("notes", [])
+            assert len(served) == bool(note) and note in "".join(served)
+            assert case.json("evaluate", trial, file).get("notes", []) == served
+            assert "".join(served) in case.attempt("predict", trial, file, "predicted.csv").stderr
+
+
+@pytest.mark.parametrize("row", [0, 150])
+def test_the_error_names_an_impossible_date(case, row):
+    days = pd.date_range("2023-01-01", periods=200)
+    rows = pd.DataFrame({"day": days.strftime("%d/%m/%Y"), "x": days.day % 3, "label": days.day_of_week + 0.5})
+    trial = train(case, rows, train__epochs=3)
+    rows.loc[row, "day"] = "30/02/2023"
+    file = case.write("wrong", rows)
+    for command in [
+        ["init", file],
+        ["predict", trial, file, "predicted.csv"],
+        case.run_command(data__dataset=file, data__split={"by": "time", "column": "day"}),
+        case.run_command(data__dataset=file, data__dates=["day"]),
+    ]:
+        done = case.attempt(*command)
+        assert done.returncode and f"line {row + 2}" in done.stderr and '"30/02/2023" is not a date' in done.stderr
+    done = case.attempt(*case.run_command(data__dataset=file))
+    assert done.returncode == 0 and f'"30/02/2023" (line {row + 2}) is not a date' in done.stderr

@@ -142,6 +142,7 @@ impl ReadingArgs {
             delimiter: self.delimiter.clone(),
             decimal: self.decimal.clone(),
             day_first: self.day_first,
+            offsets: Vec::new(),
             encoding: self.encoding.clone(),
             sheet: self.sheet.clone(),
         }

@@ -66,6 +66,7 @@ fn for_table(
     let mut options = ImportOptions {
         reading,
         needs_images: true,
+        refuses_impossible_dates: true,
         ..ImportOptions::default()
     };
     let (source, valid, mut found) = match image_sets(file) {
@@ -87,6 +88,9 @@ fn for_table(
     // Notes about the values of single columns follow when the spec is run.
     let of_file = found.iter().filter(|notice| notice.column.is_none());
     notices(&of_file.map(ToString::to_string).collect::<Vec<_>>());
+    let written = &peeked.date_settings;
+    options.reading.day_first = options.reading.day_first.or(written.day_first);
+    options.reading.offsets.clone_from(&written.offsets);
     let table = Table {
         dataset,
         valid: valid.as_deref(),

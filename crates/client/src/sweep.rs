@@ -17,3 +17,4 @@ pub mod space;
 pub mod spec_file;
 pub mod steering;
 pub mod submit;
+mod time_notes;

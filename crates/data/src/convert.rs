@@ -89,6 +89,8 @@ pub(crate) struct Schema {
     pub file_schema: SchemaRef,
     /// The decimal separator of numbers that are written as text. `None` if all of them are the same with either separator.
     pub decimal: Option<Decimal>,
+    /// `day_first` and `offsets`, as far as the values show them.
+    pub date_settings: bonfire_spec::spec::Reading,
     pub images: Images,
 }
 
@@ -103,6 +105,7 @@ impl Schema {
             plans,
             file_schema,
             decimal: None,
+            date_settings: Default::default(),
             images: Images::OfSource,
         }
     }

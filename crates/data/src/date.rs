@@ -1,6 +1,10 @@
 //! Dates and times written as text. They become seconds since 1970 in UTC, as those in Parquet files do.
 
+mod column;
+
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime};
+
+pub(crate) use column::DateTexts;
 
 /// Date formats. A time in any common form may follow the date, except for the last formats, which describe the whole text.
 const FORMATS: [Format; 21] = [
@@ -85,6 +89,15 @@ impl DateFormat {
     /// Whether the texts are times of day or durations, without a date.
     pub fn is_time(self) -> bool {
         self.0 == TIME
+    }
+
+    /// Whether the day comes first, for formats that are written in both orders.
+    pub fn is_day_first(self) -> Option<bool> {
+        match FORMATS.get(self.0)?.0.get(..5)? {
+            "%d/%m" | "%d-%m" => Some(true),
+            "%m/%d" | "%m-%d" => Some(false),
+            _ => None,
+        }
     }
 
     /// The format's name for messages.

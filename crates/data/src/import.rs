@@ -247,6 +247,8 @@ pub struct Peek {
     pub notices: Vec<Notice>,
     /// The rows themselves.
     pub sample: RowSample,
+    /// `day_first` and `offsets`, as far as a model needs them in its spec.
+    pub date_settings: bonfire_spec::spec::Reading,
 }
 
 /// Reads the beginning of a source. Encoded images are not checked.
@@ -296,5 +298,6 @@ pub fn peek_with_progress(
         bytes,
         notices: rows.log().notices(),
         sample: RowSample(batch),
+        date_settings: schema.date_settings.clone(),
     })
 }

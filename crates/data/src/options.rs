@@ -42,6 +42,10 @@ pub struct ImportOptions {
     pub drop: Vec<String>,
     /// Further columns that the user names, such as the one to split by.
     pub named: Vec<String>,
+    /// Columns that must have dates, if most of their values are.
+    pub dates: Vec<String>,
+    /// Whether an impossible date among the dates of any column in use is an error. Otherwise the column has categories.
+    pub refuses_impossible_dates: bool,
     /// The largest share of invalid rows that may be skipped. `None`: the first invalid row is an error.
     pub unreadable_max: Option<f64>,
     /// Whether a `.txt` file is read as lines of text even if it looks like a table, as for a language model.
@@ -62,7 +66,11 @@ impl ImportOptions {
         }
         let named = inputs.chain(&data.split.column).chain(&data.weight);
         let named = named.chain(&data.entity).chain(&data.time);
+        let is_by_time = data.split.by == spec::SplitBy::Time;
+        let time = data.split.column.iter().filter(|_| is_by_time);
         ImportOptions {
+            dates: time.chain(data.date_columns()).cloned().collect(),
+            refuses_impossible_dates: data.has_dates_version_2(),
             types: data.types.clone(),
             texts: BTreeSet::new(),
             lists: BTreeSet::new(),

@@ -23,6 +23,11 @@ const CELLS: u64 = 200_000;
 const ROWS: (u64, u64) = (500, 20_000);
 /// About this many texts are sampled, since it takes time to divide them into tokens.
 const TEXTS: u64 = 5_000;
+/// Labels have a trend if the mean of the older half is this many standard deviations, and standard errors, from that of all rows.
+const TREND_DEVIATIONS_MIN: f64 = 0.05;
+const TREND_ERRORS_MIN: f64 = 4.0;
+/// The number of classes whose shares are compared for that.
+const TREND_CLASSES_MAX: usize = 100;
 
 /// Rows in the types in which datasets store them.
 #[derive(Clone, Debug, PartialEq)]
@@ -153,6 +158,37 @@ impl RowSample {
             target,
             rows,
         })
+    }
+
+    /// Whether the labels of the newer half of the rows differ from those of the older half, clearly and by more than chance.
+    pub fn has_trend(&self, labels: &SampleLabels, time: &str) -> bool {
+        let Some(Values::Numbers(times)) = self.column(time) else {
+            return false;
+        };
+        let rows = labels.rows.iter().enumerate();
+        let rows = rows.filter(|(_, row)| times.is_valid(**row));
+        let mut order = Vec::from_iter(rows.map(|(i, row)| (times.value(*row), mark(i as u64), i)));
+        // Rows with the same time are shuffled, because a table may be sorted by its label.
+        order.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
+        let differs = |value: &dyn Fn(usize) -> f64| {
+            let (mut all, mut old) = (Moments::default(), Moments::default());
+            for (position, (_, _, i)) in order.iter().enumerate() {
+                all.add(value(*i));
+                if 2 * position < order.len() {
+                    old.add(value(*i));
+                }
+            }
+            let by_chance = TREND_ERRORS_MIN / (order.len() as f64).sqrt();
+            (old.mean - all.mean).abs() > all.std() * by_chance.max(TREND_DEVIATIONS_MIN)
+        };
+        match &labels.target {
+            BatchTarget::Values(values) => differs(&|i| f64::from(values[i])),
+            BatchTarget::Classes(classes) => {
+                let count = labels.output.classes().len().min(TREND_CLASSES_MAX) as i32;
+                (0..count).any(|class| differs(&|i| f64::from(u8::from(classes[i] == class))))
+            }
+            _ => false,
+        }
     }
 
     /// Those of the features that alone predict the labels nearly perfectly.

@@ -51,6 +51,11 @@ const KNOWN: &[Ability] = &[
         is_needed: |spec| spec.file_sources().next().is_some(),
         lack: "give programs unchanged files (data.files): upgrade them",
     },
+    Ability {
+        name: "dates-version-2",
+        is_needed: |spec| spec.data.iter().any(|data| data.has_dates_version_2()),
+        lack: "read dates as data.dates_version 2 says: upgrade them, or set it to 1",
+    },
     Ability::optional(ANY_SLOTS),
     Ability::optional(RAISED_LIMITS),
     Ability::optional(FRESH_MANIFESTS),
@@ -190,6 +195,8 @@ mod tests {
         check("batch: 8", &[]);
         check("positive: fraud", &["positive-class"]);
         check("weight: w", &["column-inputs"]);
+        check("dates_version: 1", &[]);
+        check("dates_version: 2", &["dates-version-2"]);
         check(
             "positive: fraud, weight: w",
             &["positive-class", "column-inputs"],

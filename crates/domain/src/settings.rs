@@ -24,6 +24,14 @@ const KNOWN: &[Setting] = &[
     ("metrics: tensorboard", |spec| {
         spec.program.as_ref().is_some_and(|p| p.tensorboard)
     }),
+    ("data.dates_version", |spec| {
+        spec.data.iter().any(|data| data.dates_version.is_some())
+    }),
+    ("data.offsets", |spec| {
+        spec.data
+            .iter()
+            .any(|data| !data.reading.offsets.is_empty())
+    }),
     ("data.files", |spec| spec.file_sources().next().is_some()),
     (GPU_IN_PERCENT, |spec| spec.resources.gpu_in_percent),
     ("resources.gpu_memory", |spec| {

@@ -1,6 +1,7 @@
 //! Manifests of datasets and prepared data.
 
 mod calendar;
+mod digit_dates;
 mod embedded;
 mod encoding;
 
@@ -12,6 +13,7 @@ use crate::id::Digest;
 use crate::network::{ImagePreprocessing, Network, NetworkInput};
 use crate::spec::{ColumnKind, Embedding, Missing, Spec, Split, SplitBy, Task, is_default};
 pub use calendar::{CALENDAR_DAYS, Date, DateInput, DatePart};
+pub use digit_dates::{DIGIT_YEARS, days_of_digits, digits_of_days};
 pub use embedded::Embedded;
 pub use encoding::{Encoding, UNKNOWN_CATEGORY, standardised};
 
@@ -203,6 +205,9 @@ pub struct Preparation {
     /// The columns that become [`Encoding::Date`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dates: Vec<String>,
+    /// Whether they are read by the rules of `data.dates_version: 2`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_dates_version_2: bool,
     /// The column with sample weights.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<String>,
@@ -244,6 +249,7 @@ impl Preparation {
             has_features: spec.model.is_head(),
             for_trees: spec.model.is_trees() && spec.has_own_grower(),
             dates: data.date_columns().to_vec(),
+            has_dates_version_2: data.has_dates_version_2(),
             weight: data.weight.clone(),
             embed: (data.embed.iter())
                 .map(|(column, embedding)| (column.clone(), embedding.without_origin()))
@@ -312,6 +318,7 @@ impl Preparation {
             keeps_missing: false,
             for_trees: false,
             dates: Vec::new(),
+            has_dates_version_2: false,
             embed: BTreeMap::new(),
             indexes_categories: false,
             ..self.clone()

@@ -73,7 +73,15 @@ def table(task, seed):
     columns |= {name: values for name, values in awkward.items() if rng.random() < 0.75}
     # Seconds since 1970, from 1995 to 2030.
     columns["when"] = np.where(sometimes(0.05), np.nan, rng.integers(800_000_000, 1_900_000_000, count))
-    return labelled(pd.DataFrame(columns), signal, task, seed)
+    if seed % 2:
+        days = pd.Timestamp("1999-06-01") + pd.to_timedelta(np.arange(count) * 3, unit="D")
+        # Dates such as 20240131, of which a few do not exist. The label rises with them, and has seasons.
+        columns["day"] = np.where(np.arange(count) % 50 == 49, 20010230, days.strftime("%Y%m%d").astype(int))
+        signal = signal + np.arange(count) / count + np.cos(days.dayofyear.to_numpy() / 58)
+    rows = labelled(pd.DataFrame(columns), signal, task, seed)
+    if seed % 3 == 2:
+        rows.training = rows.training.sort_values("label", ignore_index=True)
+    return rows
 
 
 def pixels(task, seed):

@@ -106,6 +106,9 @@ def network_input(description, rows):
             case "standardise":
                 parts.append(standardised(encoding, values))
             case "date":
+                if encoding.get("digits"):
+                    days = pd.to_datetime(pd.Series(values).astype(int).astype(str), format="%Y%m%d", errors="coerce")
+                    values = (days - pd.Timestamp(0)).dt.days.to_numpy(dtype=float)
                 parts += [standardised(encoding["number"], values)] if encoding["number"] else []
                 dates = pd.to_datetime(values * (86_400 / encoding["per_day"]), unit="s")
                 parts += [

@@ -1,5 +1,5 @@
 //! Notes on what the result of a search will mean: columns that give the label away, copies of training rows, labels that look like
-//! several, the baseline, and dates in a random split.
+//! several, the baseline, and dates.
 
 use std::path::Path;
 
@@ -8,15 +8,15 @@ use bonfire_domain::admit;
 use bonfire_domain::classes::Positive;
 use bonfire_domain::dataset::{Column, DatasetManifest, OutputShape};
 use bonfire_domain::draft::quoted;
-use bonfire_domain::meaning::Accepted;
 use bonfire_domain::scoring::Metric;
-use bonfire_domain::spec::{DataSpec, Spec, SplitBy, Task};
+use bonfire_domain::spec::{DataSpec, Spec, Task};
 use bonfire_domain::validate::{feature_columns, several_labels};
 
 use crate::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
 use crate::dataset::files;
 use crate::sweep::baseline::Baseline;
 use crate::sweep::cut;
+use crate::sweep::time_notes::Times;
 use crate::{Client, Error, documents, text};
 
 /// Of a larger dataset, only some files are read, at least one.
@@ -48,7 +48,8 @@ pub async fn of_dataset(
         return Ok(notes);
     };
     let features = feature_columns(data, &dataset.columns).into_iter();
-    let names: Vec<&str> = features.map(|c| c.name.as_str()).chain([label]).collect();
+    let names = features.map(|c| c.name.as_str()).chain([label]);
+    let names: Vec<&str> = names.chain(data.split.column.as_deref()).collect();
     let part = part_of(dataset, BYTES_MAX);
     files::fetch(client, &part, folder.path()).await?;
     notes.extend(cut::of_dataset(client, &completed, &part, dataset.rows, folder.path()).await?);
@@ -137,10 +138,14 @@ pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample)
     };
     notes.extend(label_note(spec, columns, classes));
     notes.extend(leak_note(written, label, &leaks));
-    let others = features
-        .iter()
-        .filter(|c| !leaks.contains(&c.name.as_str()));
-    notes.extend(date_note(written, others.copied(), rows));
+    let times = Times {
+        written,
+        completed: data,
+        columns,
+        rows,
+    };
+    let has_trend = |time: &str| labels.iter().any(|labels| sample.has_trend(labels, time));
+    notes.extend(times.notes(&leaks, &has_trend));
     let metric = &spec.objective.metric;
     // The sample has no weights.
     let baseline = labels.filter(|_| data.weight.is_none()).and_then(|labels| {
@@ -220,36 +225,6 @@ fn leak_note(data: &DataSpec, label: &str, leaks: &[&str]) -> Option<String> {
     ))
 }
 
-/// A note if rows are split at random, although one of the features has a date for each row.
-fn date_note<'a>(
-    data: &DataSpec,
-    mut features: impl Iterator<Item = &'a Column>,
-    rows: u64,
-) -> Option<String> {
-    let split = &data.split;
-    if split.by != SplitBy::Row || data.valid.is_some() {
-        return None;
-    }
-    let can_split = |column: &&Column| {
-        Accepted::of(column, rows).dates.is_some()
-            && column.nulls == 0
-            && column.distinct.is_none_or(|distinct| distinct > 2)
-    };
-    let name = &features.find(can_split)?.name;
-    let shares = match (split.test > 0.0, split.folds) {
-        (true, 0) => format!(
-            ", train: {}, valid: {}, test: {}",
-            split.train, split.valid, split.test
-        ),
-        (true, _) => format!(", test: {}", split.test),
-        (false, _) => String::new(),
-    };
-    Some(format!(
-        "column {name:?} has dates, but the rows are split at random. If the model is to predict later rows, validate it on the newest ones: set data.split: {{ by: time, column: {}{shares} }}",
-        quoted(name)
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -290,11 +265,13 @@ mod tests {
             "{found:?}"
         );
         assert_eq!(found[2..], [baseline]);
-        let setting = |note: &String| {
-            let (key, value) = note.split_once(": set ")?.1.split_once(": ")?;
+        let setting = |sentence: &str| {
+            let (key, value) = sentence.split_once(" set ")?.1.split_once(": ")?;
             Some((key.to_owned(), value.to_owned()))
         };
-        let settings: Vec<_> = found.iter().filter_map(setting).collect();
+        let sentences = found.iter().flat_map(|note| note.split(". "));
+        let settings: Vec<_> = sentences.filter_map(setting).collect();
+        assert_eq!(settings.len(), 3, "{settings:?}");
         assert_eq!(notes(&settings), [baseline]);
         let folds = ("data.split.folds".to_owned(), "5".to_owned());
         assert_eq!(notes(std::slice::from_ref(&folds)), found);

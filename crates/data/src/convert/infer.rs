@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bonfire_spec::spec::ColumnKind;
+use bonfire_spec::spec::{ColumnKind, Reading};
 
 use super::altered::{SourceTypes, conversion_note};
 use super::planner::ColumnPlanner;
 use super::profile::ColumnProfile;
 use super::{NumberFormat, Schema, join_names, objects_to_columns};
+use crate::date::DateTexts;
 use crate::error::DataError;
 use crate::notice::Notice;
 use crate::number::Decimal;
@@ -92,10 +93,32 @@ impl SchemaInference {
     pub fn is_unclear(&self, source: &SourceReader, name: &str) -> bool {
         self.indices.get(name).is_some_and(|index| {
             let column = &self.columns[*index];
-            let date = column.date_formats.choose(source.reading().day_first);
+            let date = column.dates.choose(source.reading().day_first);
             let is_ambiguous = date.is_some_and(|(_, both_possible)| both_possible);
             column.values == 0 || (column.has_only_dates() && is_ambiguous)
         })
+    }
+
+    /// How the dates of a column are written.
+    pub fn dates(&self, name: &str) -> Option<&DateTexts> {
+        Some(&self.columns[*self.indices.get(name)?].dates)
+    }
+
+    /// What a model has to know about these dates to compare new rows with them, as settings. That the day comes first is not among it,
+    /// because datasets record that.
+    fn date_settings(&self) -> Reading {
+        let with_dates = |column: &&ColumnProfile| column.has_only_dates();
+        let orders = self.columns.iter().filter(with_dates).filter_map(|column| {
+            let (format, is_ambiguous) = column.dates.choose(None)?;
+            format.is_day_first().filter(|_| !is_ambiguous)
+        });
+        let has_zone = |(_, c): &(&String, &ColumnProfile)| c.dates.has_zone && c.dates.others == 0;
+        let zoned = self.names.iter().zip(&self.columns).filter(has_zone);
+        Reading {
+            day_first: orders.max().filter(|is_day_first| !is_day_first),
+            offsets: zoned.map(|(name, _)| name.clone()).collect(),
+            ..Reading::default()
+        }
     }
 
     /// Infers the kind of each column, and adds a notice to the import log for each assumption.
@@ -133,6 +156,7 @@ impl SchemaInference {
             file_names: self.file_names(source, options).cloned(),
             nulls: Arc::new(source.reading().nulls.clone()),
         };
+        let date_settings = self.date_settings();
         let mut plans = Vec::with_capacity(self.names.len());
         let mut decimals = Vec::new();
         for (name, profile) in self.names.into_iter().zip(&self.columns) {
@@ -163,6 +187,7 @@ impl SchemaInference {
         };
         Ok(Schema {
             decimal,
+            date_settings,
             ..Schema::of(plans)
         })
     }

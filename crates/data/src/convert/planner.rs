@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bonfire_spec::dataset::ENCODED;
+use bonfire_spec::dates::{DateError, date_order};
 use bonfire_spec::spec::ColumnKind;
 
 use super::profile::{CellExample, ColumnProfile, NUMBERS_PER_TEXT};
@@ -66,16 +67,20 @@ impl ColumnPlanner<'_> {
         let mut kind = forced.unwrap_or(found);
         let can_be_date = matches!(forced, None | Some(ColumnKind::Numeric));
         let mut is_ambiguous = false;
+        // If the column has to be numeric, the error is then about the first text that is no date.
         if can_be_date
-            && profile.has_only_dates()
+            && (profile.has_only_dates() || (forced.is_some() && profile.has_mostly_dates()))
             && let Some((format, both_possible)) =
-                profile.date_formats.choose(self.source.reading().day_first)
+                profile.dates.choose(self.source.reading().day_first)
         {
             kind = ColumnKind::Numeric;
             number_format = NumberFormat::Date(format);
             is_ambiguous = both_possible;
         }
         if forced.is_none() && kind == ColumnKind::Categorical {
+            if let Some(mistake) = self.mistaken_date(&name, profile) {
+                return Err(mistake);
+            }
             kind = match self.probable_mistake(&name, profile) {
                 Some(_) if self.source.log().skips_rows() => ColumnKind::Numeric,
                 Some(mistake) => return Err(mistake),
@@ -189,6 +194,28 @@ impl ColumnPlanner<'_> {
         Some(example.error(name, problem))
     }
 
+    /// The error for one of a few other values among dates, if the user needs the dates.
+    fn mistaken_date(&self, name: &str, profile: &ColumnProfile) -> Option<DataError> {
+        let (example, dates) = (profile.first_non_date.as_ref()?, &profile.dates);
+        let text = example.text.trim();
+        // A word, such as `never`, may be meant as a category.
+        let is_impossible = self.options.refuses_impossible_dates
+            && self.options.uses(name)
+            && text.contains(|c: char| c.is_ascii_digit());
+        let is_needed = is_impossible || self.options.dates.iter().any(|date| date == name);
+        // A split by time also takes dates that differ in their separators.
+        let is_no_date = matches!(date_order([text].into_iter()), Err(DateError::NoDate(_)));
+        let are_few = dates.dates >= NUMBERS_PER_TEXT * dates.others;
+        let first = dates.first.as_ref()?;
+        (is_needed && is_no_date && are_few).then(|| {
+            let problem = format!(
+                "{text:?} is not a date like {first:?}, but {} of {} values are: correct the cell, or empty it",
+                dates.dates, profile.values
+            );
+            example.error(name, problem)
+        })
+    }
+
     /// Adds notices of what was assumed about a column, with examples.
     fn add_notices(&self, plan: &ColumnPlan, profile: &ColumnProfile, is_ambiguous: bool) {
         let note = |text: String| {
@@ -219,6 +246,13 @@ impl ColumnPlanner<'_> {
                     example.text,
                     format.name()
                 ));
+                if let Some(time) = &profile.dates.shifted
+                    && !self.options.reading.offsets.contains(&plan.name)
+                {
+                    note(format!(
+                        "times such as {time:?} are converted to UTC, so new rows for a model need their offsets, too; a spec that names the column in data.offsets checks that"
+                    ));
+                }
             }
             (ColumnKind::Numeric, NumberFormat::Number(decimal), _) => {
                 if let Some(example) = &profile.formatted_number
@@ -250,12 +284,14 @@ impl ColumnPlanner<'_> {
                         example.text,
                         example.position_text()
                     ));
-                } else if let Some(non_date) = &profile.first_non_date {
+                } else if let Some(non_date) = &profile.first_non_date
+                    && let Some(date) = &profile.dates.first
+                    && profile.dates.dates >= profile.dates.others
+                {
                     note(format!(
-                        "read as categories, since {:?} ({}) is not written like the date {:?}",
+                        "read as categories, since {:?} ({}) is not a date like {date:?}",
                         non_date.text,
-                        non_date.position_text(),
-                        example.text
+                        non_date.position_text()
                     ));
                 } else if let Some(number) = digit_text
                     .filter(|text| parse(&text.text, Decimal::Point).is_some_and(|n| !n.is_code))

@@ -15,7 +15,7 @@ use crate::arrow::array::{
     Array, ArrayRef, ArrowPrimitiveType, AsArray, LargeStringArray, PrimitiveArray,
 };
 use crate::arrow::datatypes::{DataType, Int64Type, UInt64Type};
-use crate::date::PossibleFormats;
+use crate::date::DateTexts;
 use crate::error::DataError;
 use crate::nulls::{Missing, NullValues};
 use crate::number::{Decimal, is_inexact, parse};
@@ -78,9 +78,8 @@ pub(super) struct ColumnProfile {
     pub numbers: u64,
     /// The first integer that has no exact f64.
     pub first_rounded: Option<CellExample>,
-    /// Date formats that fit all texts so far.
-    pub date_formats: PossibleFormats,
-    /// The first text that is not a date, if all texts before it are.
+    pub dates: DateTexts,
+    /// The first text that is not a date like those before it.
     pub first_non_date: Option<CellExample>,
     /// Number of lists and JSON objects.
     pub lists: u64,
@@ -249,9 +248,7 @@ impl ColumnProfile {
     }
 
     fn add_text(&mut self, chunk: &RawChunk, row: usize, text: &str) {
-        let were_dates = !self.date_formats.is_empty() && self.first_non_number.is_some();
-        self.date_formats.narrow(text);
-        if were_dates && self.date_formats.is_empty() {
+        if !self.dates.add(text) && self.first_non_date.is_none() {
             self.first_non_date = Some(CellExample::new(chunk, row, text));
         }
         self.prose.add(text);
@@ -281,6 +278,9 @@ impl ColumnProfile {
             return self.add_array(chunk, &plain);
         }
         self.values += (array.len() - array.null_count()) as u64;
+        if let DataType::Timestamp(_, zone) = array.data_type() {
+            self.dates.add_timestamps(zone.as_deref());
+        }
         match array.data_type() {
             DataType::Int64 => self.add_integers(chunk, array.as_primitive::<Int64Type>()),
             DataType::UInt64 => self.add_integers(chunk, array.as_primitive::<UInt64Type>()),
@@ -383,10 +383,15 @@ impl ColumnProfile {
 
     /// Whether all values are texts that are dates.
     pub fn has_only_dates(&self) -> bool {
+        self.has_mostly_dates() && self.dates.others == 0
+    }
+
+    /// Whether all values are texts, and at least half of them dates.
+    pub fn has_mostly_dates(&self) -> bool {
         let has_only_texts = self.values > 0
             && self.number_count() + self.lists == 0
             && self.first_rounded.is_none();
-        has_only_texts && self.date_formats.choose(None).is_some()
+        has_only_texts && self.dates.choose(None).is_some()
     }
 }
 

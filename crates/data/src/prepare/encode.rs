@@ -166,6 +166,7 @@ impl Encoder {
         for column in &mut self.columns {
             if let Some(accepted) = by_name.get(column.encoding.column()) {
                 column.accepted = (*accepted).clone();
+                column.encoding.complete(&mut column.accepted);
             }
         }
     }

@@ -70,6 +70,8 @@ pub struct EncodedRows {
     weight_unit: OnceCell<f64>,
     /// For each encoding, the counts of its values so far.
     tallies: Vec<Tally>,
+    /// How the dates differ from those in training.
+    date_notes: Vec<String>,
     /// The index of the next row.
     first: u64,
     /// All columns of the file.
@@ -247,6 +249,11 @@ impl EncodedRows {
             );
             rows.log().note(Notice::source(text));
         }
+        let numeric =
+            (model.columns().into_iter()).filter(|(_, kind)| *kind == ColumnKind::Numeric);
+        let notes = |name: &str| Some(inference.dates(name)?.notes(name, &model.reading));
+        let date_notes = numeric.filter_map(|(name, _)| notes(name));
+        let date_notes: Vec<String> = date_notes.flatten().collect();
         let mut plans = inference.finish(&rows, &options)?.plans;
         let is_needed = |plan: &ColumnPlan| options.types.contains_key(&plan.name);
         let is_used = plans.iter().map(is_needed).collect();
@@ -281,6 +288,7 @@ impl EncodedRows {
         }
         Ok(EncodedRows {
             tallies: vec![Tally::default(); columns.len()],
+            date_notes,
             rows_max,
             encoder,
             model,
@@ -364,6 +372,7 @@ impl EncodedRows {
         let networks = self.model.networks.iter();
         let cut = networks.filter_map(|(column, one)| one.tokenizer.as_ref()?.cut_note(column));
         notes
+            .chain(self.date_notes.iter().cloned())
             .chain(unreadable)
             .chain(more)
             .chain(self.weight_note())

@@ -6,7 +6,7 @@ use bonfire_spec::dataset::{
     Column, DatasetManifest, Encoding, FEATURES_MAX, MISSING_CATEGORY, ONE_HOT_MAX, Preparation,
     order_classes,
 };
-use bonfire_spec::meaning::{Accepted, merge_spellings};
+use bonfire_spec::meaning::merge_spellings;
 use bonfire_spec::spec::{ColumnKind, Missing};
 
 use super::columns::{self, InputColumns};
@@ -61,7 +61,8 @@ impl Fit {
             (InputColumns::Text { .. }, _) => ColumnState::Text,
             (InputColumns::Table(_), ColumnKind::Numeric) => {
                 let column = &columns[i];
-                let dates = || Box::new(SeenDates::new(&Accepted::of(column, dataset.rows)));
+                let is_version_2 = preparation.has_dates_version_2;
+                let dates = || Box::new(SeenDates::of(column, dataset.rows, is_version_2));
                 ColumnState::Numbers(Numbers {
                     moments: Moments::default(),
                     sample: preparation.for_trees.then(NumberSample::default),
@@ -201,12 +202,12 @@ impl Fit {
 
 impl Numbers {
     fn add(&mut self, x: f64) {
+        let Some(x) = self.dates.as_mut().map_or(Some(x), |dates| dates.add(x)) else {
+            return;
+        };
         self.moments.add(x);
         if let Some(sample) = &mut self.sample {
             sample.add(x);
-        }
-        if let Some(dates) = &mut self.dates {
-            dates.add(x);
         }
     }
 
@@ -247,6 +248,7 @@ impl Numbers {
         Ok(match self.dates {
             Some(dates) => Encoding::Date {
                 column: name.to_owned(),
+                digits: dates.digits,
                 per_day: dates.per_day,
                 number: is_feature.then(|| Box::new(number)),
                 parts: dates.inputs(preparation.for_trees),

@@ -53,7 +53,7 @@ impl RequestEncoder {
                 }
             }
             if has_texts {
-                for row in self.model.read_texts(accepted, rows)? {
+                for row in self.model.read_texts(accepted, rows, &mut notes)? {
                     self.read_value(index, &mut rows[row][column], &mut tally);
                 }
             }

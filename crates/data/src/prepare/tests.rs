@@ -69,6 +69,7 @@ impl TestDataset {
             for_trees: false,
             indexes_categories: false,
             dates: Vec::new(),
+            has_dates_version_2: false,
             weight: None,
             network: None,
             has_features: false,

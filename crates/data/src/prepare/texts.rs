@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::unseen::ModelColumns;
 use crate::convert::{NumberFormat, text_as_number};
-use crate::date::PossibleFormats;
+use crate::date::DateTexts;
 use crate::error::DataError;
 use crate::nulls::Missing;
 use crate::number::{self, Decimal};
@@ -14,19 +14,31 @@ use crate::number::{self, Decimal};
 impl ModelColumns {
     /// Converts the texts in a numeric column to numbers, in the same way as those in files. Returns the rows that had a text.
     ///
+    /// - `notes`: gets those about dates.
+    ///
     /// # Errors
     /// A text is not a number; the message names the row.
     pub(super) fn read_texts(
         &self,
         accepted: &Accepted,
         rows: &mut [Map<String, Value>],
+        notes: &mut Vec<String>,
     ) -> Result<Vec<usize>, DataError> {
         let (column, nulls) = (&accepted.column, self.nulls());
         let texts = rows.iter().filter_map(|row| row.get(column)?.as_str());
         let texts: Vec<&str> = texts
             .filter(|text| nulls.classify(text) == Missing::No)
             .collect();
-        let mut plan = self.plan(column, ColumnKind::Numeric, self.number_format(&texts));
+        let mut dates = DateTexts::default();
+        for text in &texts {
+            dates.add(text);
+        }
+        notes.extend(dates.notes(column, &self.reading));
+        let format = match dates.choose(self.reading.day_first) {
+            Some((format, _)) => NumberFormat::Date(format),
+            None => self.number_format(&texts),
+        };
+        let mut plan = self.plan(column, ColumnKind::Numeric, format);
         plan.takes_truth_values = accepted.truth_values;
         let are_dates = matches!(plan.number_format, NumberFormat::Date(date) if !date.is_time());
         let mut changed = Vec::new();
@@ -49,11 +61,6 @@ impl ModelColumns {
 
     /// Detects how the numbers of a column are written.
     fn number_format(&self, texts: &[&str]) -> NumberFormat {
-        let mut dates = PossibleFormats::default();
-        texts.iter().for_each(|text| dates.narrow(text));
-        if let Some((format, _)) = dates.choose(self.reading.day_first) {
-            return NumberFormat::Date(format);
-        }
         let count = |decimal| {
             let numbers = texts.iter().filter_map(|text| number::parse(text, decimal));
             numbers.count()

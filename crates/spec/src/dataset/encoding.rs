@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::calendar::{Date, DateInput};
-use super::{Embedded, InputShape};
+use super::{Embedded, InputShape, days_of_digits};
 use crate::id::Digest;
-use crate::meaning::Accepted;
+use crate::meaning::{Accepted, TimeUnit};
 use crate::network::ImagePreprocessing;
-use crate::spec::ColumnKind;
+use crate::spec::{ColumnKind, is_default};
 
 /// The input of [`Encoding::Category`] for a value that was not in the training rows.
 pub const UNKNOWN_CATEGORY: f32 = -1.0;
@@ -54,6 +54,9 @@ pub enum Encoding {
     /// The input of `number`, if the date is also a feature as a number, followed by those of `parts`.
     Date {
         column: String,
+        /// Whether the column has numbers such as 20240131. They first become days since 1970, or missing values.
+        #[serde(default, skip_serializing_if = "is_default")]
+        digits: bool,
         /// How much the numbers of the column increase in a day.
         per_day: f64,
         number: Option<Box<Encoding>>,
@@ -133,6 +136,13 @@ impl Encoding {
         matches!(self, Encoding::Date { number: None, .. })
     }
 
+    /// Adds to what the statistics of the column show that its numbers are dates such as 20240131, if it reads them so.
+    pub fn complete(&self, accepted: &mut Accepted) {
+        if matches!(self, Encoding::Date { digits: true, .. }) {
+            accepted.dates = Some(TimeUnit::Digits);
+        }
+    }
+
     /// How far a number may be outside the range of the training data before it counts as far out.
     pub fn margin(&self, accepted: &Accepted) -> f64 {
         match self {
@@ -141,6 +151,12 @@ impl Encoding {
                 Some((low, high)) if low < high => (high - low) / 4.0,
                 _ => 1.0,
             },
+            // Such numbers increase by 10,000 in a year.
+            Encoding::Date {
+                digits: true,
+                number,
+                ..
+            } => 10_000.0 * if number.is_some() { 1.0 } else { 20.0 },
             Encoding::Date {
                 number: Some(number),
                 ..
@@ -176,11 +192,17 @@ impl Encoding {
                     .map_or(f32::NAN, |x| ((x - offset) / scale) as f32),
             ),
             Encoding::Date {
+                digits,
                 per_day,
                 number,
                 parts,
                 ..
             } => {
+                let x = if *digits {
+                    x.and_then(days_of_digits)
+                } else {
+                    x
+                };
                 if let Some(number) = number {
                     number.encode_number(x, push)?;
                 }

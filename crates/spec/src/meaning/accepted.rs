@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::dataset::Column;
+use crate::dataset::{Column, days_of_digits, digits_of_days};
 use crate::spec::is_default;
 
 const DAY_SECONDS: f64 = 86_400.0;
@@ -43,6 +43,8 @@ pub enum TimeUnit {
     Microseconds,
     Nanoseconds,
     Days,
+    /// Not a unit, but the digits of year, month and day, as in 20240131.
+    Digits,
 }
 
 /// The numbers that are dates in a unit, and how they are converted into the unit of a column: `x * multiplier / divisor`.
@@ -57,6 +59,7 @@ pub struct DateWindow {
 }
 
 impl TimeUnit {
+    /// Those that a factor converts into each other.
     const ALL: [TimeUnit; 5] = [
         TimeUnit::Seconds,
         TimeUnit::Milliseconds,
@@ -72,6 +75,7 @@ impl TimeUnit {
             TimeUnit::Microseconds => "microseconds",
             TimeUnit::Nanoseconds => "nanoseconds",
             TimeUnit::Days => "days",
+            TimeUnit::Digits => "digits",
         }
     }
 
@@ -81,7 +85,7 @@ impl TimeUnit {
             TimeUnit::Milliseconds => DAY_SECONDS * 1e3,
             TimeUnit::Microseconds => DAY_SECONDS * 1e6,
             TimeUnit::Nanoseconds => DAY_SECONDS * 1e9,
-            TimeUnit::Days => 1.0,
+            TimeUnit::Days | TimeUnit::Digits => 1.0,
         }
     }
 
@@ -134,12 +138,22 @@ impl Accepted {
 
     /// The number that `x` stands for, and its unit if it is a date in another unit than the column's.
     pub fn number(&self, x: f64) -> (f64, Option<TimeUnit>) {
+        if self.dates == Some(TimeUnit::Digits) {
+            let seconds = |unit: TimeUnit| unit.convert(x, TimeUnit::Seconds);
+            let is_time = |unit: &TimeUnit| (YEAR_1990..=YEAR_2100).contains(&seconds(*unit));
+            let unit = TimeUnit::ALL.into_iter().find(is_time);
+            return (unit.map_or(x, |unit| self.date(seconds(unit))), unit);
+        }
         let has = |window: &DateWindow| window.range.contains(&x) && x.abs() >= window.size_min;
         match self.date_windows().find(has) {
             Some(window) if Some(window.unit) != self.dates => {
                 (x * window.multiplier / window.divisor, Some(window.unit))
             }
-            _ => (x, None),
+            Some(_) => (x, None),
+            None => match self.dates.and_then(|_| days_of_digits(x)) {
+                Some(days) => (self.date(days * DAY_SECONDS), Some(TimeUnit::Digits)),
+                None => (x, None),
+            },
         }
     }
 
@@ -147,13 +161,17 @@ impl Accepted {
     ///
     /// - `seconds`: since 1970.
     pub fn date(&self, seconds: f64) -> f64 {
+        if self.dates == Some(TimeUnit::Digits) {
+            return digits_of_days(seconds / DAY_SECONDS);
+        }
         let unit = self.dates.or(self.may_be_days().then_some(TimeUnit::Days));
         unit.map_or(seconds, |unit| TimeUnit::Seconds.convert(seconds, unit))
     }
 
     /// For a column of dates, a window for each unit, beginning with the column's. The first one that contains a number decides its unit.
     pub fn date_windows(&self) -> impl Iterator<Item = DateWindow> {
-        let dates = self.dates.zip(self.range).into_iter();
+        let unit = self.dates.filter(|unit| *unit != TimeUnit::Digits);
+        let dates = unit.zip(self.range).into_iter();
         dates.flat_map(|(own, (low, high))| {
             let [low, high] = [low, high].map(|x| own.convert(x, TimeUnit::Seconds));
             let first = match low < YEAR_1973 {
@@ -195,15 +213,8 @@ pub fn units_per_second(columns: &[Column], name: &str) -> f64 {
 /// the first or last second of a day, like 1970-01-01 00:00:00 and 9999-12-31 23:59:59.
 fn unit_beside_placeholders(column: &Column) -> Option<TimeUnit> {
     let (min, max) = column.min.zip(column.max)?;
-    let quantiles = column.distribution.iter().map(|(value, _)| *value);
-    let frequent = column
-        .top
-        .iter()
-        .filter_map(|(value, _)| value.parse().ok());
-    let inner: Vec<f64> = quantiles
-        .chain(frequent)
-        .filter(|x| min < *x && *x < max)
-        .collect();
+    let mut inner = column.known_numbers();
+    inner.retain(|x| min < *x && *x < max);
     let fits = |unit: &TimeUnit| {
         let seconds = |x: f64| unit.convert(x, TimeUnit::Seconds);
         let is_usual = |x: &f64| (YEAR_1990..=YEAR_2050).contains(&seconds(*x));

@@ -1,6 +1,7 @@
 //! Counts the values of a column that a model cannot use as it did in training, and decides when to tell the user.
 
 use super::{Accepted, TimeUnit, beginning};
+use crate::dataset::days_of_digits;
 
 /// There is a note if at least this share of the expected values is missing, or any value of a column that was complete in training.
 const NOTED_SHARE_MIN: f64 = 0.25;
@@ -17,6 +18,8 @@ pub struct Tally {
     far: u64,
     far_example: Option<f64>,
     converted_example: Option<(f64, TimeUnit)>,
+    /// A number such as 20240231 in a column of such dates.
+    non_date_example: Option<f64>,
 }
 
 impl Tally {
@@ -46,6 +49,10 @@ impl Tally {
         let (meant, unit) = accepted.number(x);
         if let Some(unit) = unit {
             self.converted_example.get_or_insert((x, unit));
+        }
+        if accepted.dates == Some(TimeUnit::Digits) && days_of_digits(meant).is_none() {
+            self.non_date_example.get_or_insert(x);
+            return meant;
         }
         let is_far = |(low, high): (f64, f64)| meant < low - margin || meant > high + margin;
         if accepted.range.is_some_and(is_far) {
@@ -84,12 +91,19 @@ impl Tally {
             ));
         }
         if let Some((example, unit)) = self.converted_example {
+            let form = match unit {
+                TimeUnit::Digits => "with year, month and day".to_owned(),
+                _ => format!("in {} since 1970", unit.name()),
+            };
+            let example = shown(example);
             notes.push(format!(
-                "numbers such as {} are read as dates, in {} since 1970",
-                shown(example),
-                unit.name()
+                "numbers such as {example} are read as dates, {form}"
             ));
         }
+        notes.extend(self.non_date_example.map(|example| {
+            let example = shown(example);
+            format!("numbers such as {example} are no dates, and count as missing")
+        }));
         let with_column = |note: String| format!("column {:?}: {note}", accepted.column);
         notes.into_iter().map(with_column).collect()
     }

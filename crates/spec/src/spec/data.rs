@@ -51,12 +51,20 @@ pub struct DataSpec {
     /// versions did not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dates: Option<Vec<String>>,
+    /// `None` is 1. Only `init` and users choose 2, since a model may get other inputs with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dates_version: Option<u32>,
 }
 
 impl DataSpec {
     /// `data.dates`
     pub fn date_columns(&self) -> &[String] {
         self.dates.as_deref().unwrap_or_default()
+    }
+
+    /// Whether numbers such as 20240131 are dates, and a part of a date is a feature as soon as all its values occur.
+    pub fn has_dates_version_2(&self) -> bool {
+        self.dates_version == Some(2)
     }
 
     /// The entity and time columns that are only used for `join`. Models learn from them if they are in `features`.
@@ -92,6 +100,9 @@ pub struct Reading {
     /// Whether 01/02/2024 is the first of February.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub day_first: Option<bool>,
+    /// The columns whose times have offsets from UTC. It changes no value: new rows get a note if they are written otherwise.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub offsets: Vec<String>,
     /// A label from the WHATWG encoding standard, such as `windows-1252`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,

@@ -167,6 +167,7 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
         entity: None,
         time: None,
         dates: None,
+        dates_version: None,
     }
 }
 

@@ -1,10 +1,10 @@
 //! Computes the parts of a date in an ONNX model, as [`bonfire_spec::dataset::Date`] does.
 
-use bonfire_spec::dataset::{CALENDAR_DAYS, DateInput, DatePart};
+use bonfire_spec::dataset::{CALENDAR_DAYS, DIGIT_YEARS, DateInput, DatePart, days_of_digits};
 
 use super::cast;
-use super::format::{DOUBLE, INT64};
-use super::graph::{Builder, Name};
+use super::format::{Attribute, DOUBLE, INT64};
+use super::graph::{Builder, ML, Name};
 use super::values::{as_input, one_hot};
 
 /// From the first of March in the year 0 to 1970. If years begin in March, the leap day is their last one.
@@ -72,6 +72,43 @@ pub fn inputs(
         as_input(builder, &part)
     };
     parts.iter().map(input).collect()
+}
+
+/// The days since 1970 for numbers such as 20240131, or NaN, as in [`days_of_digits`].
+pub fn days(builder: &mut Builder<'_>, x: &str) -> Name {
+    let [zero, limit, none] = [0.0, 1e8, f64::NAN].map(|value| builder.double(value));
+    let is_missing = builder.op("IsNaN", &[x], &[]);
+    let digits = builder.op("Where", &[&is_missing, &zero, x], &[]);
+    let digits = builder.op("Max", &[&digits, &zero], &[]);
+    let digits = builder.op("Min", &[&digits, &limit], &[]);
+    let digits = cast(builder, &digits, INT64);
+    let month = apply(builder, &digits, &[("Div", 100)]);
+    let day = apply(builder, &digits, &[("Mod", 100)]);
+    let months = DIGIT_YEARS.flat_map(|year| (1..=12).map(move |m| 100 * i64::from(year) + m));
+    let months = Vec::from_iter(months);
+    let date = |month: i64, day: i64| days_of_digits((100 * month + day) as f64);
+    // For each month, the day before its first one, and its length. Other months have no days.
+    let before = |month: &i64| date(*month, 1).map_or(0, |days| days as i64 - 1);
+    let length = |month: &i64| (1..=31).filter_map(|day| date(*month, day)).count() as i64;
+    let tables: [Vec<i64>; 2] = [
+        months.iter().map(before).collect(),
+        months.iter().map(length).collect(),
+    ];
+    let [before, length] = tables.map(|values| {
+        let attributes = [
+            Attribute::ints("keys_int64s", &months),
+            Attribute::ints("values_int64s", &values),
+            Attribute::int("default_int64", 0),
+        ];
+        builder.op_of(ML, "LabelEncoder", &[&month], &attributes)
+    });
+    let one = builder.ints(&[1]);
+    let is_early = builder.op("Less", &[&day, &one], &[]);
+    let is_late = builder.op("Less", &[&length, &day], &[]);
+    let is_no_date = builder.op("Or", &[&is_early, &is_late], &[]);
+    let days = builder.op("Add", &[&before, &day], &[]);
+    let days = cast(builder, &days, DOUBLE);
+    builder.op("Where", &[&is_no_date, &none, &days], &[])
 }
 
 /// The whole hours since the first of March in the year 0.

@@ -80,7 +80,16 @@ pub fn as_input(builder: &mut Builder<'_>, x: &str) -> Name {
 ///
 /// - `x`: its values in the unit of the training data.
 pub fn of_number(builder: &mut Builder<'_>, encoding: &Encoding, x: &str) -> Vec<Name> {
-    let is_missing = builder.op("IsNaN", &[encoding.column()], &[]);
+    if matches!(encoding, Encoding::Date { digits: true, .. }) {
+        let days = calendar::days(builder, x);
+        return inputs(builder, encoding, &days, &days);
+    }
+    inputs(builder, encoding, x, encoding.column())
+}
+
+/// - `given`: values that are NaN where `x` is missing.
+fn inputs(builder: &mut Builder<'_>, encoding: &Encoding, x: &str, given: &str) -> Vec<Name> {
+    let is_missing = builder.op("IsNaN", &[given], &[]);
     match encoding {
         Encoding::Standardise {
             mean: offset,
@@ -107,7 +116,9 @@ pub fn of_number(builder: &mut Builder<'_>, encoding: &Encoding, x: &str) -> Vec
             parts,
             ..
         } => {
-            let number = number.as_ref().map(|number| of_number(builder, number, x));
+            let number = number
+                .as_ref()
+                .map(|number| inputs(builder, number, x, given));
             let parts = calendar::inputs(builder, x, &is_missing, *per_day, parts);
             [number.unwrap_or_default(), parts].concat()
         }

@@ -1,6 +1,6 @@
 //! Creates the description of exported weights.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 
 use bonfire_client::{Client, Error, documents};
 use bonfire_domain::Digest;
@@ -84,12 +84,14 @@ fn accepts(dataset: &DatasetManifest, prepared: &PreparedManifest) -> Vec<Accept
         .encodings
         .iter()
         .filter(|e| e.width().is_some() && !e.is_slow());
-    let features: HashSet<&str> = features.map(Encoding::column).collect();
-    let columns = dataset
-        .columns
-        .iter()
-        .filter(|c| features.contains(c.name.as_str()));
-    columns.map(|c| Accepted::of(c, dataset.rows)).collect()
+    let features: BTreeMap<&str, &Encoding> = features.map(|e| (e.column(), e)).collect();
+    let accepted = dataset.columns.iter().filter_map(|column| {
+        let encoding = features.get(column.name.as_str())?;
+        let mut accepted = Accepted::of(column, dataset.rows);
+        encoding.complete(&mut accepted);
+        Some(accepted)
+    });
+    accepted.collect()
 }
 
 /// How the columns of the trial were converted into features.

@@ -315,6 +315,22 @@ pub(in super::super) const FIELDS: &[Field] = &[
         accessors!(data?.dates),
     ),
     Field::new(
+        "data.dates_version",
+        FieldType::int(1, 2),
+        "with 2, which init writes, numbers such as 20240131 are dates, and one calendar year is enough for the month; default: 1",
+        accessors!(data?.dates_version),
+    ),
+    Field::new(
+        "data.offsets",
+        FieldType::List {
+            of: &FieldType::Text,
+            min: 0,
+            max: 10_000,
+        },
+        "columns whose times have offsets from UTC, such as +02:00 or Z; new rows get a note if they differ in this",
+        accessors!(data?.reading.offsets),
+    ),
+    Field::new(
         "data.missing",
         FieldType::choice(&["fill", "error", "mean", "drop"]),
         "what to do with missing values. fill: replace a missing number by the mean of its column (trees leave it missing), and treat missing categories as an additional category. mean: use the mean for all models; for a missing category, set all inputs of the column to 0. error: refuse the data. drop: leave the row out",

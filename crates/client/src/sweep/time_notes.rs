@@ -1,0 +1,161 @@
+//! Notes before a search on a table with dates: about its split, and about what the model does not get to know of the time.
+
+use bonfire_domain::dataset::{Column, days_of_digits, digits_of_days};
+use bonfire_domain::draft::quoted;
+use bonfire_domain::glob::Patterns;
+use bonfire_domain::meaning::Accepted;
+use bonfire_domain::spec::{DataSpec, SplitBy};
+use bonfire_domain::validate::feature_columns;
+
+/// Fewer days never have all twelve months, unless they begin in the middle of one.
+const ELEVEN_MONTHS_DAYS: f64 = 334.0;
+const YEAR_DAYS: f64 = 365.0;
+
+pub(super) struct Times<'a> {
+    /// As the user has written it.
+    pub written: &'a DataSpec,
+    /// With the settings that depend on the data.
+    pub completed: &'a DataSpec,
+    /// With their statistics over `rows` rows.
+    pub columns: &'a [Column],
+    pub rows: u64,
+}
+
+impl Times<'_> {
+    /// - `leaks`: columns that the user is told to drop.
+    /// - `has_trend`: whether the label rises or falls with a column.
+    pub fn notes(&self, leaks: &[&str], has_trend: &dyn Fn(&str) -> bool) -> Vec<String> {
+        let data = self.completed;
+        if data.image.is_some() || data.text.is_some() {
+            return Vec::new();
+        }
+        let mut features = feature_columns(data, self.columns);
+        features.retain(|column| !leaks.contains(&column.name.as_str()));
+        let is_time = |column: &&Column| {
+            data.split.by == SplitBy::Time && data.split.column.as_ref() == Some(&column.name)
+        };
+        let time = self.columns.iter().find(is_time);
+        let mut used = features.iter().copied().chain(time);
+        let notes = [
+            self.random_split(&features),
+            time.and_then(|time| self.lost_trend(time, has_trend)),
+            used.clone().find_map(|column| self.plain_numbers(column)),
+            used.find_map(|column| self.lost_month(column)),
+        ];
+        notes.into_iter().flatten().collect()
+    }
+
+    /// A note if rows are split at random, although one of the features has a date for each row.
+    fn random_split(&self, features: &[&Column]) -> Option<String> {
+        let split = &self.written.split;
+        if split.by != SplitBy::Row || self.written.valid.is_some() {
+            return None;
+        }
+        let can_split = |column: &&&Column| {
+            (Accepted::of(column, self.rows).dates.is_some() || column.has_digit_dates())
+                && column.nulls == 0
+                && column.distinct.is_none_or(|distinct| distinct > 2)
+        };
+        let name = &features.iter().find(can_split)?.name;
+        let shares = match (split.test > 0.0, split.folds) {
+            (true, 0) => format!(
+                ", train: {}, valid: {}, test: {}",
+                split.train, split.valid, split.test
+            ),
+            (true, _) => format!(", test: {}", split.test),
+            (false, _) => String::new(),
+        };
+        let keep = self.keeping(name);
+        let keep = keep.map(|advice| format!(" To keep the time as a feature, {advice}."));
+        Some(format!(
+            "column {name:?} has dates, but the rows are split at random. If the model is to predict later rows, validate it on the newest ones: set data.split: {{ by: time, column: {}{shares} }}.{} After the search, bonfire trial refit best learns from the newest rows, too",
+            quoted(name),
+            keep.unwrap_or_default()
+        ))
+    }
+
+    /// A note if the label changes with the time, which the split keeps from the model.
+    fn lost_trend(&self, time: &Column, has_trend: &dyn Fn(&str) -> bool) -> Option<String> {
+        let (name, label) = (&time.name, self.completed.label.as_ref()?);
+        let advice = self
+            .keeping(name)
+            .filter(|_| name != label && has_trend(name))?;
+        Some(format!(
+            "{label:?} changes over time, but the column of the split, {name:?}, is no feature itself, so the model predicts the average level of the past. To follow the trend, {advice}"
+        ))
+    }
+
+    /// The settings with which the column of a split is a feature beside the others. `None` if the user has decided that.
+    fn keeping(&self, name: &String) -> Option<String> {
+        let written = self.written;
+        if written.features.contains(name) || Patterns::new(&written.drop).matches(name) {
+            return None;
+        }
+        let list = |names: &[String]| Vec::from_iter(names.iter().map(|n| quoted(n))).join(", ");
+        let others = match written.features.is_empty() {
+            true => quoted("*"),
+            false => list(&written.features),
+        };
+        // With a list of features, columns that no model can use are no longer left out by themselves.
+        let drop = match self.completed.drop == written.drop {
+            true => String::new(),
+            false => format!(" and data.drop: [{}]", list(&self.completed.drop)),
+        };
+        Some(format!(
+            "set data.features: [{others}, {}]{drop}",
+            quoted(name)
+        ))
+    }
+
+    /// A note if dates such as 20240131 are not read as dates, unless `data.dates` leaves them out.
+    fn plain_numbers(&self, column: &Column) -> Option<String> {
+        let name = &column.name;
+        let is_wanted = self
+            .written
+            .dates
+            .as_ref()
+            .is_none_or(|dates| dates.contains(name));
+        if !is_wanted || self.completed.has_dates_version_2() || !column.has_digit_dates() {
+            return None;
+        }
+        let mut numbers = column.known_numbers().into_iter();
+        let example = numbers.find(|x| days_of_digits(*x).is_some())?;
+        Some(format!(
+            "column {name:?} has values such as {example}, which are read as plain numbers. To learn from the weekday and month of such dates, set data.dates_version: 2"
+        ))
+    }
+
+    /// A note if the dates cover twelve months, and yet the month is no feature.
+    fn lost_month(&self, column: &Column) -> Option<String> {
+        let (data, name) = (self.completed, &column.name);
+        let accepted = Accepted::of(column, self.rows);
+        let day = |x: f64| match column.has_digit_dates() {
+            true => days_of_digits(x),
+            false => Some(x / accepted.date(86_400.0)),
+        };
+        let (first, last) = (day(column.min?)?, day(column.max?)?);
+        let month = |days: f64| {
+            let digits = digits_of_days(days) as i64;
+            12 * (digits / 10_000) + digits / 100 % 100
+        };
+        if !data.date_columns().contains(name) || month(last) - month(first) < 11 {
+            return None;
+        }
+        let needed = match data.has_dates_version_2() {
+            true => ELEVEN_MONTHS_DAYS,
+            false => YEAR_DAYS,
+        };
+        let is_split = data.split.by == SplitBy::Time && data.split.column.as_ref() == Some(name);
+        if last - first < YEAR_DAYS && !data.has_dates_version_2() {
+            Some(format!(
+                "column {name:?} has dates in twelve months, but they are less than 365 days apart, so the month is no feature. To make it one, set data.dates_version: 2"
+            ))
+        } else if is_split && (last - first) * data.split.train < needed {
+            Some(format!(
+                "the training rows of the split by {name:?} span less than a year, so the month is no feature during the search. It is one after bonfire trial refit best"
+            ))
+        } else {
+            None
+        }
+    }
+}
