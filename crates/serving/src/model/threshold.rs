@@ -205,7 +205,7 @@ impl TrainedModel {
         let client = client.ok_or_else(missing)?;
         let original = match self.spec()?.tracking.tags.get(bonfire_client::REFIT_OF) {
             Some(trial) => Some(
-                TrainedModel::from_fleet(client, trial)
+                super::trained::fetch(client, trial, true, false)
                     .await
                     .map_err(|_| missing())?,
             ),

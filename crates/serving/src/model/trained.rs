@@ -127,7 +127,7 @@ impl TrainedModel {
         if !is_trial && name.contains('@') && !name.starts_with("last@") {
             return Err(unknown());
         }
-        let failure = match fetch(client, name, !name.contains('@')).await {
+        let failure = match fetch(client, name, !name.contains('@'), true).await {
             Err(failure) if failure.kind == ErrorKind::NotFound => failure,
             found => return found,
         };
@@ -144,7 +144,7 @@ impl TrainedModel {
     /// # Errors
     /// The sweep has no checkpoint.
     pub async fn best_of(client: &Client, sweep: &str) -> Result<TrainedModel, Error> {
-        fetch(client, sweep, true).await
+        fetch(client, sweep, true, true).await
     }
 
     /// Checks that the model can be served.
@@ -345,9 +345,16 @@ pub fn read_as_written(columns: &mut ModelColumns) {
 
 /// Reads and describes a checkpoint.
 ///
+/// - `has_notes`: whether to say how the model differs from its trial. That would mislead if the user has asked for another model.
+///
 /// # Errors
 /// There is no such checkpoint, or it is damaged.
-async fn fetch(client: &Client, checkpoint: &str, best: bool) -> Result<TrainedModel, Error> {
+pub(super) async fn fetch(
+    client: &Client,
+    checkpoint: &str,
+    best: bool,
+    has_notes: bool,
+) -> Result<TrainedModel, Error> {
     let document = documents::checkpoint(&client.fleet, checkpoint, best).await?;
     let manifest = checkpoint_data::manifest(client, &document).await?;
     let trial = documents::trial(&client.fleet, &document.trial).await?;
@@ -358,13 +365,12 @@ async fn fetch(client: &Client, checkpoint: &str, best: bool) -> Result<TrainedM
         );
         return Err(Error::invalid(text));
     }
-    if best {
-        client
-            .reporter
-            .notices(value_note(&document, &trial).as_slice());
-    }
     let mut description = weights::describe(client, &document, &manifest, &trial).await?;
-    client.reporter.notices(fold_note(&description).as_slice());
+    if has_notes {
+        let value = value_note(&document, &trial).filter(|_| best);
+        client.reporter.notices(value.as_slice());
+        client.reporter.notices(fold_note(&description).as_slice());
+    }
     let (part, files) = match checkpoint_data::files_part(&manifest) {
         Some(part) => {
             description.format = Some(ModelFormat::Program);
