@@ -23,6 +23,7 @@ mod request;
 mod rows;
 mod selection;
 mod split;
+mod strata;
 #[cfg(test)]
 mod tests;
 mod texts;

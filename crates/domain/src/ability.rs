@@ -65,6 +65,11 @@ const KNOWN: &[Ability] = &[
         lack: "give programs the numbers of their GPUs (resources.gpu_numbers): upgrade them",
     },
     Ability {
+        name: "stratified-groups",
+        is_needed: Spec::has_stratified_groups,
+        lack: "stratify folds by group (data.split.stratify): upgrade them",
+    },
+    Ability {
         name: "compressed-images",
         is_needed: |spec| spec.program.as_deref().is_some_and(has_compressed_image),
         lack: "load a compressed image file: upgrade them, or unpack it",
@@ -197,6 +202,10 @@ mod tests {
         check("weight: w", &["column-inputs"]);
         check("dates_version: 1", &[]);
         check("dates_version: 2", &["dates-version-2"]);
+        check(
+            "split: { by: group, column: g, folds: 3, stratify: true }",
+            &["stratified-groups"],
+        );
         check(
             "positive: fraud, weight: w",
             &["positive-class", "column-inputs"],

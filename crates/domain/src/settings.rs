@@ -32,6 +32,7 @@ const KNOWN: &[Setting] = &[
             .iter()
             .any(|data| !data.reading.offsets.is_empty())
     }),
+    ("data.split.stratify", Spec::has_stratified_groups),
     ("data.files", |spec| spec.file_sources().next().is_some()),
     (GPU_IN_PERCENT, |spec| spec.resources.gpu_in_percent),
     ("resources.gpu_memory", |spec| {

@@ -286,6 +286,7 @@ impl Preparation {
                 valid: 0.0,
                 test: 0.0,
                 folds: 0,
+                stratify: false,
                 seed: 0,
                 by: SplitBy::None,
                 column: None,

@@ -2,6 +2,7 @@
 
 mod data_files;
 mod folder;
+mod folds;
 mod lease;
 mod prepare;
 mod pretrained;

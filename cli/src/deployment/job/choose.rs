@@ -173,6 +173,7 @@ fn limit_validation(data: &mut DataSpec, share: f64) {
             share.min(VALID_MAX)
         };
         (split.train, split.valid, split.test, split.folds) = (1.0 - valid, valid, 0.0, 0);
+        split.stratify = false;
     }
 }
 

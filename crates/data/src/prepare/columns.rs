@@ -89,7 +89,7 @@ pub(super) fn input_columns(
             "image and text are both given: a model reads one of them",
         )),
         (Some(image), None) => {
-            let column = column_index(dataset, &image.column, "image.column")?;
+            let column = column_index(dataset, &image.column, "data.image.column")?;
             check_image(&dataset.columns[column], image.shape)?;
             Ok(InputColumns::Image {
                 column,
@@ -132,14 +132,14 @@ fn check_image(column: &Column, shape: [u32; 3]) -> Result<(), DataError> {
     let name = &column.name;
     if column.kind != ColumnKind::Image {
         return Err(DataError::request(format!(
-            "image.column: column {name} contains no images but single values"
+            "data.image.column: column {name} contains no images but single values"
         )));
     }
     let pixels = shape.iter().try_fold(1_u32, |n, d| n.checked_mul(*d));
     if pixels != Some(column.width) {
         let width = column.width;
         return Err(DataError::request(format!(
-            "image.shape: {shape:?} does not match the {width} numbers per row of column {name}"
+            "data.image.shape: {shape:?} does not match the {width} numbers per row of column {name}"
         )));
     }
     Ok(())

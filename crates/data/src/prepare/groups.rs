@@ -74,7 +74,7 @@ pub(super) fn parts(
 /// Selects groups at random for testing, then for validation, until each part is as close to its share as possible. The others are for
 /// training.
 fn by_group(rows: &[u64], split: &Split) -> Vec<RowPart> {
-    let mut free = random_order(rows, split);
+    let mut free = random_order(rows.len(), split);
     let mut parts = vec![RowPart::Unused; rows.len()];
     for (i, (part, target)) in targets(rows, split).into_iter().enumerate() {
         let later_parts = split.parts() as usize - i - 1;
@@ -92,7 +92,7 @@ fn by_group(rows: &[u64], split: &Split) -> Vec<RowPart> {
 /// Selects groups at random for testing, then distributes the others over the folds: the largest first, each to the fold with the fewest
 /// rows.
 fn by_fold(rows: &[u64], split: &Split, fold: u32) -> Vec<RowPart> {
-    let mut free = random_order(rows, split);
+    let mut free = random_order(rows.len(), split);
     let mut parts = vec![RowPart::Train; rows.len()];
     if split.test > 0.0 {
         let target = split.shares(rows.iter().sum(), false).test;
@@ -115,8 +115,8 @@ fn by_fold(rows: &[u64], split: &Split, fold: u32) -> Vec<RowPart> {
 }
 
 /// The groups in random order.
-fn random_order(rows: &[u64], split: &Split) -> Vec<usize> {
-    let count = rows.len() as u64;
+pub(super) fn random_order(groups: usize, split: &Split) -> Vec<usize> {
+    let count = groups as u64;
     let order = Permutation::new(count, key(&[split.seed, GROUPS_KEY]));
     (0..count).map(|i| order.apply(i) as usize).collect()
 }
@@ -226,6 +226,7 @@ mod tests {
             valid,
             test,
             folds: 0,
+            stratify: false,
             seed,
             by,
             column,

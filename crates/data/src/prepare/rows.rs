@@ -13,7 +13,7 @@ use super::selection::{Selection, scan};
 use super::split::{RowPart, Splitter};
 use super::value_map::ValueMap;
 use super::write::Writer;
-use super::{Job, groups, images};
+use super::{Job, groups, images, strata};
 use crate::blob::OutputDir;
 use crate::block::Values;
 use crate::error::DataError;
@@ -237,7 +237,10 @@ pub(super) fn count(
     let label = counts.finish(&selection.label_name, needs_both)?;
     let splitter = match &split.column {
         Some(column) if selection.split.is_some() => {
-            let parts = groups::parts(by_group, split, job.preparation.fold, column)?;
+            let mut parts = groups::parts(by_group, split, job.preparation.fold, column)?;
+            if split.stratify {
+                strata::stratify(job, (scanned, &label), &mut parts, progress)?;
+            }
             Splitter::Groups(parts.into())
         }
         _ if split.by == SplitBy::None => Splitter::All(RowPart::Train),

@@ -134,6 +134,7 @@ mod tests {
             valid,
             test,
             folds: 0,
+            stratify: false,
             seed,
             by: SplitBy::Row,
             column: None,

@@ -60,6 +60,7 @@ impl TestDataset {
                 valid: 0.2,
                 test: 0.0,
                 folds: 0,
+                stratify: false,
                 seed: 7,
                 by: SplitBy::Row,
                 column: None,
@@ -386,7 +387,7 @@ fn requests_that_do_not_fit_the_data_are_refused() {
                 shape: [1, 1, 1],
             })
         },
-        "image.column: column n contains no images but single values",
+        "data.image.column: column n contains no images but single values",
     );
     check_refused(
         VALID_CSV,

@@ -357,7 +357,7 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         spec.objective.goal = known_goal.unwrap_or(Goal::Minimize);
     }
     if !spec.has_validation() {
-        let settings = ["train", "valid", "test", "folds", "column"];
+        let settings = ["train", "valid", "test", "folds", "stratify", "column"];
         let paths = settings.map(|key| format!("data.split.{key}"));
         let objective = has_only_objective(root).then(|| "search.objective".to_owned());
         let paths = paths.iter().chain(&objective);

@@ -148,6 +148,7 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
             valid: 0.2,
             test: 0.0,
             folds: 0,
+            stratify: false,
             seed: 7,
             by: SplitBy::Row,
             column: None,

@@ -286,7 +286,9 @@ mod tests {
             assert!(!field.doc.is_empty(), "{}", field.path);
         }
         assert!(SWEEP.is_group("data.split") && SWEEP.is_group("") && !SWEEP.is_group("data.spli"));
-        let keys = ["train", "valid", "test", "folds", "by", "column", "seed"];
+        let keys = [
+            "train", "valid", "test", "folds", "stratify", "by", "column", "seed",
+        ];
         assert_eq!(SWEEP.keys_of("data.split"), keys);
     }
 

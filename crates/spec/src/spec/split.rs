@@ -19,6 +19,9 @@ pub struct Split {
     /// A trial trains one model for each fold, which is validated on that fold and trained on the others. 0: a single model.
     #[serde(default, skip_serializing_if = "is_default")]
     pub folds: u32,
+    /// Whether folds by group get about the same share of each class. Otherwise they only get about the same number of rows.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stratify: bool,
     pub seed: u64,
     #[serde(default, skip_serializing_if = "is_default")]
     pub by: SplitBy,
@@ -57,6 +60,10 @@ impl Spec {
         data.is_none_or(|data| data.split.by != SplitBy::None)
     }
 
+    pub fn has_stratified_groups(&self) -> bool {
+        self.data.as_ref().is_some_and(|data| data.split.stratify)
+    }
+
     /// Uses all rows for training. The model gets the same columns as before.
     pub fn remove_split(&mut self) {
         let Some(data) = &mut self.data else {
@@ -72,6 +79,7 @@ impl Spec {
             valid: 0.0,
             test: 0.0,
             folds: 0,
+            stratify: false,
             seed: data.split.seed,
             by: SplitBy::None,
             column: None,
@@ -189,6 +197,7 @@ mod tests {
             valid,
             test,
             folds: 0,
+            stratify: false,
             seed: 7,
             by: SplitBy::Row,
             column: None,

@@ -153,7 +153,7 @@ impl Loader {
         Ok(indexes)
     }
 
-    fn warner(&self, order: &StartOrder) -> Warn {
+    pub(super) fn warner(&self, order: &StartOrder) -> Warn {
         let (agent, slot, id) = (self.agent.clone(), order.slot, order.id);
         Box::new(move |topic, text| {
             tracing::warn!(slot = slot.0, "{text}");

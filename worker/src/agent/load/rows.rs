@@ -11,6 +11,7 @@ use bonfire_domain::order::StartOrder;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{Digest, Slot};
 
+use super::folds::lacking_class;
 use super::pretrained::StoredPieces;
 use super::{Loader, from_data_error, read_manifest, total_bytes};
 use crate::agent::blobs::cache::{Cache, Pin, share_for_rows};
@@ -68,6 +69,9 @@ impl Loader {
             let json = self.prepared_manifest(fold, order.slot, sweep).await?;
             manifests.push(read_manifest(&json)?);
             texts.push(json);
+        }
+        if let Some(text) = lacking_class(&preparation.split, &manifests) {
+            self.warner(order)("folds", text);
         }
         if spec.model.is_trees() {
             check_memory(&manifests, machine::memory())?;

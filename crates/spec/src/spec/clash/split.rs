@@ -51,6 +51,12 @@ pub(super) fn find(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
             );
         }
     }
+    if split.stratify
+        && (split.folds == 0 || split.by != SplitBy::Group || task != Task::Classification)
+    {
+        let message = "only has an effect on a classification with data.split.folds and data.split.by: group; remove it";
+        push(&["data.split.stratify", BY], message.into());
+    }
     match (split.by, &split.column) {
         (SplitBy::Row, Some(_)) => {
             let message = "needs data.split.by: group or time";

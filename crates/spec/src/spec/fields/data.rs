@@ -117,6 +117,13 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "number of folds for cross-validation: a trial trains one model per fold and reports the mean of their metrics",
         accessors!(data?.split.folds),
     ),
+    Field::custom(
+        "data.split.stratify",
+        FieldType::Bool,
+        "with folds by group: each fold gets about the same share of each class, as folds by row always do; default: false",
+        |s| s.has_stratified_groups().then_some(true.into()),
+        accessors!(data?.split.stratify).1,
+    ),
     Field::new(
         "data.split.by",
         FieldType::choice(&["row", "group", "time", "none"]),

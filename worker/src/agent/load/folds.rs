@@ -1,0 +1,51 @@
+//! Warns if folds by group have no validation rows of a class.
+
+use bonfire_domain::dataset::{OutputShape, PreparedManifest};
+use bonfire_domain::spec::{Split, SplitBy};
+
+/// The warning is about the class that most folds lack.
+///
+/// - `manifests`: one for each fold.
+pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Option<String> {
+    if split.by != SplitBy::Group || manifests.len() < 2 {
+        return None;
+    }
+    let (mut classes, mut training) = (&[][..], Vec::new());
+    for manifest in manifests {
+        let OutputShape::Classes { names, counts } = &manifest.output else {
+            return None;
+        };
+        classes = names.as_slice();
+        training.push(counts.as_slice());
+    }
+    let lacking = classes.iter().enumerate();
+    let lacking = lacking.map(|(class, name)| (folds_without(&training, class), name));
+    let (without, name) = lacking.max_by_key(|(without, _)| without.len())?;
+    let folds = manifests.len();
+    let which = match without.as_slice() {
+        [] => return None,
+        [only] => format!("fold {only} of {folds} has"),
+        [others @ .., last] => format!("folds {} and {last} of {folds} have", others.join(", ")),
+    };
+    let advice = match folds - without.len() {
+        _ if !split.stratify => "set data.split.stratify: true".to_owned(),
+        0 | 1 => "add other groups with that class".to_owned(),
+        enough => format!("too few groups have it; set data.split.folds: {enough}"),
+    };
+    Some(format!(
+        "{which} no validation rows of the class {name:?}, so the means over the folds are misleading, such as that of F1: {advice}"
+    ))
+}
+
+/// The numbers of the folds, from 1, that train on all rows of a class.
+///
+/// - `training`: for each fold, the training rows of each class.
+fn folds_without(training: &[&[u64]], class: usize) -> Vec<String> {
+    let rows = training.iter().filter_map(|counts| counts.get(class));
+    // Each row is a training row in all folds but one. A class without any is only among the test rows.
+    let all = rows.clone().sum::<u64>() / (training.len() as u64 - 1);
+    let without = (1_u32..)
+        .zip(rows)
+        .filter(|(_, rows)| all > 0 && **rows == all);
+    without.map(|(fold, _)| fold.to_string()).collect()
+}
