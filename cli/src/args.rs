@@ -286,6 +286,9 @@ pub struct Init {
     /// Write an example with its data instead
     #[arg(long, value_enum, value_name = "NAME", conflicts_with = "file")]
     pub example: Option<Example>,
+    /// Set a column's type: numeric, categorical, text or image; may be repeated
+    #[arg(long = "type", value_name = "COLUMN=KIND", value_parser = dataset::parse_type, requires = "file")]
+    pub types: Vec<(String, String)>,
     #[command(flatten)]
     pub reading: ReadingArgs,
 }

@@ -157,7 +157,7 @@ fn parse_share(text: &str) -> Result<f64, String> {
 }
 
 /// Splits `column=kind` at the last `=`, since column names may contain one.
-fn parse_type(text: &str) -> Result<(String, String), String> {
+pub(super) fn parse_type(text: &str) -> Result<(String, String), String> {
     match text.rsplit_once('=') {
         Some((column, kind)) if !column.is_empty() => Ok((column.to_owned(), kind.to_owned())),
         _ => Err("write COLUMN=KIND, such as zip=categorical".to_owned()),

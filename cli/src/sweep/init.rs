@@ -6,10 +6,10 @@ use std::path::Path;
 
 use bonfire_client::Error;
 use bonfire_client::sweep::findings;
-use bonfire_client::sweep::spec_file::rows_of;
-use bonfire_data::{ImportOptions, image_sets, peek};
+use bonfire_data::{ImportOptions, image_sets, peek, survey};
 use bonfire_domain::draft::{Draft, DraftError, Table, draft};
-use bonfire_domain::spec::{Reading, check};
+use bonfire_domain::spec::check;
+use bonfire_sources::parse_types;
 use serde_json::json;
 
 use crate::args::{Example, Init};
@@ -25,7 +25,16 @@ const DIGITS_DATA: &[u8] = include_bytes!("init/digits.parquet");
 /// The table cannot be read or has nothing to learn, or the file exists.
 pub fn init(args: &Init) -> Outcome {
     let (path, document, summary) = match (&args.file, args.example) {
-        (Some(file), _) => for_table(file, args.label.as_deref(), args.reading.reading())?,
+        (Some(file), _) => {
+            let options = ImportOptions {
+                reading: args.reading.reading(),
+                types: parse_types(&args.types)?,
+                needs_images: true,
+                refuses_impossible_dates: true,
+                ..ImportOptions::default()
+            };
+            for_table(file, args.label.as_deref(), options)?
+        }
         (None, Some(Example::Digits) | None) => {
             let path = "digits.yaml".to_owned();
             let data = "digits.parquet";
@@ -55,7 +64,7 @@ fn digits() -> String {
 fn for_table(
     file: &Path,
     label: Option<&str>,
-    reading: Reading,
+    mut options: ImportOptions,
 ) -> Result<(String, serde_json::Value, String), Error> {
     let name_of = |path: &Path| {
         let name = path.to_str().map(str::to_owned);
@@ -63,12 +72,6 @@ fn for_table(
     };
     let title = file.file_name().and_then(|name| name.to_str());
     let title = title.map_or("", |name| name.split('.').next().unwrap_or(name));
-    let mut options = ImportOptions {
-        reading,
-        needs_images: true,
-        refuses_impossible_dates: true,
-        ..ImportOptions::default()
-    };
     let (source, valid, mut found) = match image_sets(file) {
         Some(sets) => (sets.training, sets.validation, sets.notices),
         None => (file.to_owned(), None, Vec::new()),
@@ -79,6 +82,7 @@ fn for_table(
         options.embedded = peeked.columns.iter().map(|c| c.name.clone()).collect();
         peeked = peek(&source, &options)?;
     }
+    let (peeked, rows) = survey(&source, &options, peeked)?;
     found.extend(peeked.notices.iter().cloned());
     if let Some(valid) = &valid {
         found.extend(peek(valid, &options)?.notices);
@@ -96,8 +100,9 @@ fn for_table(
         valid: valid.as_deref(),
         title,
         reading: &options.reading,
+        types: &options.types,
         columns: &peeked.columns,
-        rows: rows_of(&peeked),
+        rows,
         rows_expected: peeked.rows_expected,
     };
     let Draft {
@@ -191,7 +196,7 @@ mod tests {
         let table = dir.path().join("few.csv");
         std::fs::write(&table, "size,species\n1.5,a\n2.5,b\n").unwrap();
         let hint = |label| {
-            for_table(&table, label, Reading::default())
+            for_table(&table, label, ImportOptions::default())
                 .unwrap_err()
                 .hint
         };

@@ -12,7 +12,7 @@ pub(crate) mod compute {
     pub(crate) use arrow_cast::display::{ArrayFormatter, FormatOptions};
     pub(crate) use arrow_cast::{CastOptions, cast, cast_with_options};
     pub(crate) use arrow_select::concat::concat_batches;
-    pub(crate) use arrow_select::filter::filter_record_batch;
+    pub(crate) use arrow_select::filter::{filter, filter_record_batch};
     pub(crate) use arrow_select::take::take_record_batch;
 }
 pub(crate) mod datatypes {

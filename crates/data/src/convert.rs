@@ -12,6 +12,7 @@ mod planner;
 mod profile;
 mod values;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use self::altered::conversion_note;
@@ -261,13 +262,27 @@ fn set_type(name: &str, kind: &str) -> String {
         true => excerpt(name),
         false => name.into(),
     };
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
-    let flag = match name.chars().all(is_plain) && !name.starts_with('-') {
-        true => format!("--type {name}={kind}"),
-        false => format!("--type='{}={kind}'", name.replace('\'', r"'\''")),
-    };
+    let flag = flag("--type", &name, &format!("={kind}"));
     let key = bonfire_spec::draft::quoted(&name);
-    format!("set data.types: {{ {key}: {kind} }} ({flag})")
+    format!("set data.types: {{ {key}: {kind} }} (with init or dataset add: {flag})")
+}
+
+/// How to make a text a missing value. The setting replaces the usual texts, so the advice lists the `others` that are needed, too.
+fn set_nulls(text: &str, others: &BTreeSet<String>) -> String {
+    let texts = std::iter::once(text.trim()).chain(others.iter().map(String::as_str));
+    let list = Vec::from_iter(texts.clone().map(|text| Value::from(text).to_string()));
+    let flags = Vec::from_iter(texts.map(|text| flag("--null-value", text, "")));
+    let (list, flags) = (list.join(", "), flags.join(" "));
+    format!("set data.null_values: [{list}] (with init or dataset add: {flags})")
+}
+
+/// A flag with a user's text and a `suffix` as its value, quoted for a shell if necessary.
+fn flag(name: &str, text: &str, suffix: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
+    match text.chars().all(is_plain) && !text.starts_with('-') {
+        true => format!("{name} {text}{suffix}"),
+        false => format!("{name}='{}{suffix}'", text.replace('\'', r"'\''")),
+    }
 }
 
 /// Lists names for an error message, shortened if there are many.

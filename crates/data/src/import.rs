@@ -1,6 +1,7 @@
 //! Turns a source into an immutable dataset version: Parquet files with row groups of 4,096 rows, named by content, and their manifest.
 
 pub(crate) mod pipeline;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use bonfire_spec::dataset::{BLOCK_ROWS, Column, DatasetManifest};
 
 use self::pipeline::Pipeline;
+pub use self::survey::survey;
 use crate::blob::{Output, OutputDir};
 use crate::convert::{Images, Schema, SchemaInference};
 use crate::error::{DataError, SkippedRow};
@@ -230,7 +232,7 @@ pub(crate) fn infer_from_all(
     }
 }
 
-/// What the header and the first 4,096 rows contain.
+/// What the header and the first 4,096 rows contain, or the rows of a [`survey`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Peek {
     /// The columns, with statistics over these rows.

@@ -50,7 +50,7 @@ pub use convert::{bytes_as_text, conversion_note};
 pub use derive::{RowSet, combine, replaced_rows, rows, superseded_rows};
 pub use digest::source_digest;
 pub use error::{CellError, DataError, SkippedRow};
-pub use import::{Peek, Progress, import, peek, peek_with_progress, source_bytes};
+pub use import::{Peek, Progress, import, peek, peek_with_progress, source_bytes, survey};
 pub use ipc::{arrow_to_parquet, is_arrow};
 pub use loader::{BatchRequest, Loader};
 pub use notice::Notice;
@@ -64,7 +64,7 @@ pub use prepare::{
 };
 pub use prepared::Prepared;
 pub use remote::{BlobReader, CHUNKS_EXTENSION, PieceLimits, RemotePart};
-pub use sample::{RowSample, SampleLabels};
+pub use sample::{RowSample, SampleLabels, TextCounts};
 pub use source::{COMPRESSED, EXTENSIONS, FILES_MAX, ImageSets, image_sets};
 pub use table::{Cell, Table, TableFormat, TableWriter, read_table, write_table};
 pub use tokenizer::Tokenizer;

@@ -41,6 +41,15 @@ pub struct SampleLabels {
     rows: Vec<usize>,
 }
 
+/// How many texts of a sample a tokenizer does not read as they are.
+pub struct TextCounts {
+    pub rows: u64,
+    /// Those that are longer than the context.
+    pub cut: u64,
+    /// Those that consist mostly of unknown words.
+    pub unknown: u64,
+}
+
 impl RowSample {
     /// Samples the numeric and categorical columns among `names` from all files of a version. The same version gives the same sample.
     /// `None` if there are no such columns or no rows.
@@ -84,18 +93,20 @@ impl RowSample {
         }
     }
 
-    /// How many texts of a column a tokenizer cuts, and of how many rows. `None` if there is no such column of texts.
-    pub fn count_cut(&self, column: &str, tokenizer: &Tokenizer) -> Option<(u64, u64)> {
+    /// `None` if there is no such column of texts.
+    pub fn count_texts(&self, column: &str, tokenizer: &Tokenizer) -> Option<TextCounts> {
         let Values::Texts(texts) = self.column(column)? else {
             return None;
         };
         let (tokenizer, texts): (_, Vec<&str>) =
             (tokenizer.clone(), texts.iter().flatten().collect());
-        texts
-            .par_iter()
-            .try_for_each(|text| tokenizer.write(text, &mut []))
-            .ok()?;
-        Some((tokenizer.texts_cut(), self.0.num_rows() as u64))
+        let is_unknown = |text: &&str| tokenizer.is_unknown(text).ok().map(u64::from);
+        let unknown: Option<u64> = texts.par_iter().map(is_unknown).sum();
+        Some(TextCounts {
+            rows: self.0.num_rows() as u64,
+            cut: tokenizer.texts_cut(),
+            unknown: unknown?,
+        })
     }
 
     fn of_columns(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bonfire_spec::dataset::NO_TOKEN;
-use tokenizers::TruncationParams;
+use tokenizers::{Encoding, TruncationParams};
 
 use crate::error::DataError;
 
@@ -13,6 +13,8 @@ use crate::error::DataError;
 const TOKEN_BYTES_MAX: usize = 128;
 /// The tokens that a tokenizer may add to a text, and one of the text itself.
 const CONTEXT_MIN: usize = 3;
+/// What WordPiece and SentencePiece call the token for unknown words. Tokenizers of bytes never need one.
+const UNKNOWN: [&str; 2] = ["[UNK]", "<unk>"];
 
 /// Cheap to clone.
 pub struct Tokenizer {
@@ -90,8 +92,28 @@ impl Tokenizer {
         ))
     }
 
+    /// Whether most tokens of a text stand for unknown words. The text counts as cut if it is too long.
+    pub(crate) fn is_unknown(&self, text: &str) -> Result<bool, String> {
+        let encoded = self.encode(text)?;
+        let unknown = UNKNOWN.map(|name| self.inner.token_to_id(name));
+        let ids = encoded.get_ids().iter();
+        let count = ids.filter(|id| unknown.contains(&Some(**id))).count();
+        let marks = encoded.get_special_tokens_mask().iter();
+        Ok(2 * count > marks.filter(|mark| **mark == 0).count())
+    }
+
     /// Fills `out` with the tokens of a text and then with padding, as little-endian i32.
     pub(crate) fn write(&self, text: &str, out: &mut [u8]) -> Result<(), String> {
+        let encoded = self.encode(text)?;
+        let tokens = encoded.get_ids().iter().map(|id| id.cast_signed());
+        let tokens = tokens.chain(std::iter::repeat(NO_TOKEN));
+        for (out, token) in out.as_chunks_mut().0.iter_mut().zip(tokens) {
+            *out = token.to_le_bytes();
+        }
+        Ok(())
+    }
+
+    fn encode(&self, text: &str) -> Result<Encoding, String> {
         let read = &text[..text.floor_char_boundary(TOKEN_BYTES_MAX * self.context)];
         let mut prompted = format!("{}{read}", self.prompt);
         if self.lower_case {
@@ -103,12 +125,7 @@ impl Tokenizer {
         if read.len() < text.len() || !encoded.get_overflowing().is_empty() {
             self.add_cut(1);
         }
-        let tokens = encoded.get_ids().iter().map(|id| id.cast_signed());
-        let tokens = tokens.chain(std::iter::repeat(NO_TOKEN));
-        for (out, token) in out.as_chunks_mut().0.iter_mut().zip(tokens) {
-            *out = token.to_le_bytes();
-        }
-        Ok(())
+        Ok(encoded)
     }
 }
 

@@ -12,23 +12,24 @@ mod trees;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use crate::dataset::Column;
 use crate::glob::escape;
-use crate::spec::{Problem, Reading, Task, check};
+use crate::spec::{ColumnKind, Problem, Reading, Task, check};
 use crate::validate::{Rows, beside, not_used, own_columns, square_shape, validate};
-use choose::{Choice, Input, choose};
+use choose::{Choice, Input, choose, has_other_language};
 pub use text::quoted;
 use text::{comment, name_of};
 
-/// The networks for images and for texts, each with a comment.
+/// The network for images, with a comment.
 const IMAGE_NETWORK: (&str, &str) = (
     "timm/resnet18.a1_in1k",
     "from huggingface.co, or a folder; timm/resnet50.a1_in1k is larger",
 );
-const TEXT_NETWORK: (&str, &str) = (
-    "sentence-transformers/all-MiniLM-L6-v2",
-    "for English; from huggingface.co, or a folder",
-);
+const ENGLISH_NETWORK: &str = "sentence-transformers/all-MiniLM-L6-v2";
+pub const MULTILINGUAL_NETWORK: &str =
+    "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2";
 
 /// A table for which a spec is created.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +42,7 @@ pub struct Table<'a> {
     pub title: &'a str,
     /// The settings with which the user has asked to read it.
     pub reading: &'a Reading,
+    pub types: &'a BTreeMap<String, ColumnKind>,
     pub columns: &'a [Column],
     /// The rows from which the statistics of the columns were computed.
     pub rows: Rows,
@@ -136,6 +138,12 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
             line(format!("  {key}: {value}"));
         }
     }
+    if !table.types.is_empty() {
+        let types = table.types.iter();
+        let types = types.map(|(name, kind)| format!("{}: {}", quoted(name), kind.name()));
+        let types = Vec::from_iter(types).join(", ");
+        line(format!("  types: {{ {types} }}"));
+    }
     if let Some(label) = choice.label {
         let why = choice.why_label;
         line(format!(
@@ -149,13 +157,10 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
             line("  embed: # pretrained networks turn these columns into features; from huggingface.co, or folders".into());
             for column in columns {
                 let (network, note) = match column.has_encoded_images() {
-                    true => (IMAGE_NETWORK, "size: 128 would be faster"),
-                    false => (
-                        TEXT_NETWORK,
-                        "for English; reads 128 tokens, unless you set context",
-                    ),
+                    true => (IMAGE_NETWORK.0, "size: 128 would be faster".to_owned()),
+                    false => text_network(column, "reads 128 tokens, unless you set context"),
                 };
-                let (column, (network, _)) = (quoted(&column.name), network);
+                let column = quoted(&column.name);
                 line(format!("    {column}: {{ name: {network} }} # {note}"));
             }
         }
@@ -236,9 +241,26 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
             epochs(9),
             &objective,
         ),
-        Input::Text(_) if choice.label.is_some() => head(TEXT_NETWORK),
+        Input::Text(column) if choice.label.is_some() => {
+            let (name, note) = text_network(column, "from huggingface.co, or a folder");
+            head((name, note.as_str()))
+        }
         // The rows of a language model are lines, which do not show the number of its steps.
         Input::Text(_) => networks::from_scratch("model: { kind: transformer }", 3, &objective),
     });
     out
+}
+
+/// The network for a column of texts, and a comment that begins with `note`.
+fn text_network(column: &Column, note: &str) -> (&'static str, String) {
+    match has_other_language(column) {
+        true => (
+            MULTILINGUAL_NETWORK,
+            format!("{note}; multilingual, since the texts do not look English"),
+        ),
+        false => (
+            ENGLISH_NETWORK,
+            format!("{note}; for English, while {MULTILINGUAL_NETWORK} reads other languages"),
+        ),
+    }
 }

@@ -1,6 +1,6 @@
 //! Determines the columns of a source, and infers their kinds, from its first rows or from all rows.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bonfire_spec::spec::{ColumnKind, Reading};
@@ -12,6 +12,7 @@ use super::{NumberFormat, Schema, join_names, objects_to_columns};
 use crate::date::DateTexts;
 use crate::error::DataError;
 use crate::notice::Notice;
+use crate::nulls::ALWAYS_NULL;
 use crate::number::Decimal;
 use crate::options::ImportOptions;
 use crate::source::{Format, RawChunk, RawColumn, RawRows, SourceReader, check_column_count};
@@ -155,6 +156,7 @@ impl SchemaInference {
             decimal: self.decimal(source, options),
             file_names: self.file_names(source, options).cloned(),
             nulls: Arc::new(source.reading().nulls.clone()),
+            null_texts: self.null_texts(options),
         };
         let date_settings = self.date_settings();
         let mut plans = Vec::with_capacity(self.names.len());
@@ -190,6 +192,18 @@ impl SchemaInference {
             date_settings,
             ..Schema::of(plans)
         })
+    }
+
+    /// The texts that `data.null_values` must list so that all missing values stay missing.
+    fn null_texts(&self, options: &ImportOptions) -> BTreeSet<String> {
+        let found = self.columns.iter().flat_map(|column| {
+            let numbers = column.number_count();
+            let has_numbers = column.has_only_dates() || 2 * numbers >= column.values;
+            let texts = column.null_texts.iter();
+            texts.filter(move |text| has_numbers || ALWAYS_NULL.contains(&text.as_str()))
+        });
+        let all = found.chain(options.reading.null_values.iter().flatten());
+        all.filter(|text| !text.is_empty()).cloned().collect()
     }
 
     /// The column whose names of image files stand for these files. See [`ImportOptions::needs_images`].

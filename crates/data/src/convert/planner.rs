@@ -1,5 +1,6 @@
 //! Decides how a column is converted, from the profile of its values and the user's options, and notes what was assumed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bonfire_spec::dataset::ENCODED;
@@ -7,7 +8,7 @@ use bonfire_spec::dates::{DateError, date_order};
 use bonfire_spec::spec::ColumnKind;
 
 use super::profile::{CellExample, ColumnProfile, NUMBERS_PER_TEXT};
-use super::{ColumnPlan, NumberFormat, image, set_type};
+use super::{ColumnPlan, NumberFormat, image, set_nulls, set_type};
 use crate::error::DataError;
 use crate::notice::Notice;
 use crate::nulls::NullValues;
@@ -20,6 +21,8 @@ pub(super) struct ColumnPlanner<'a> {
     pub options: &'a ImportOptions,
     pub decimal: Decimal,
     pub nulls: Arc<NullValues>,
+    /// Those that occur in the source, or that the user has listed.
+    pub null_texts: BTreeSet<String>,
     /// The column whose names of image files stand for these files.
     pub file_names: Option<String>,
 }
@@ -186,9 +189,10 @@ impl ColumnPlanner<'_> {
             return None;
         }
         let problem = format!(
-            "{:?} {what}, but {numbers} of {} values are numbers: correct the cell, add it to data.null_values, or {}",
+            "{:?} {what}, but {numbers} of {} values are numbers: correct the cell, {}, or {}",
             example.text,
             profile.values,
+            set_nulls(&example.text, &self.null_texts),
             set_type(name, "categorical")
         );
         Some(example.error(name, problem))
@@ -280,9 +284,10 @@ impl ColumnPlanner<'_> {
                     ));
                 } else if numbers > 0 && 2 * numbers >= profile.values {
                     note(format!(
-                        "read as categories, since {:?} ({}) is not a number; data.null_values can make it a missing value",
+                        "read as categories, since {:?} ({}) is not a number; if it is a missing value, {}",
                         example.text,
-                        example.position_text()
+                        example.position_text(),
+                        set_nulls(&example.text, &self.null_texts)
                     ));
                 } else if let Some(non_date) = &profile.first_non_date
                     && let Some(date) = &profile.dates.first

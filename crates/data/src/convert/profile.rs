@@ -1,6 +1,6 @@
 //! Infers the kind of a column from counts and examples of its values.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 use std::sync::Arc;
@@ -100,6 +100,8 @@ pub(super) struct ColumnProfile {
     pub null_text: Option<String>,
     /// The first text that means a missing value only in numeric columns.
     pub numeric_null_text: Option<String>,
+    /// All texts that were read as a missing value, or are if the column is numeric.
+    pub null_texts: BTreeSet<String>,
     /// Number of texts that mean a missing value only in numeric columns.
     pub numeric_null_count: u64,
     /// Number of texts that begin with a digit but are not numbers.
@@ -155,7 +157,11 @@ impl ColumnProfile {
     }
 
     fn add_cell(&mut self, chunk: &RawChunk, row: usize, cell: &str, nulls: &NullValues) {
-        match nulls.classify(cell) {
+        let missing = nulls.classify(cell);
+        if missing != Missing::No && !self.null_texts.contains(cell.trim()) {
+            self.null_texts.insert(cell.trim().to_owned());
+        }
+        match missing {
             Missing::No => {}
             Missing::Always => {
                 if !cell.trim().is_empty() {
@@ -210,6 +216,7 @@ impl ColumnProfile {
             Value::String(text) if nulls.classify(text) != Missing::No => {
                 self.numeric_null_count += 1;
                 self.numeric_null_text.get_or_insert_with(|| text.clone());
+                self.null_texts.insert(text.trim().to_owned());
                 return;
             }
             // Many programs write numbers in quotes. A number that begins with 0 is a code, such as a postal code.

@@ -252,7 +252,7 @@ fn error_for_a_late_text_in_a_numeric_column_says_what_to_do() {
         format!("n\n{}x\n", "1\n".repeat(4_100)),
     );
     let error = import_file(&path, &[]).unwrap_err().to_string();
-    assert!(error.ends_with("a.csv: line 4102, row 4101, column n: \"x\" is not a number, but 4100 of 4101 values are numbers: correct the cell, add it to data.null_values, or set data.types: { n: categorical } (--type n=categorical)"), "{error}");
+    assert!(error.ends_with("a.csv: line 4102, row 4101, column n: \"x\" is not a number, but 4100 of 4101 values are numbers: correct the cell, set data.null_values: [\"x\"] (with init or dataset add: --null-value x), or set data.types: { n: categorical } (with init or dataset add: --type n=categorical)"), "{error}");
     assert_eq!(
         import_file(&path, &[("n", ColumnKind::Categorical)])
             .unwrap()

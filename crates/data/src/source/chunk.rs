@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use crate::arrow::array::{Array, ArrayRef, LargeStringArray};
+use crate::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, LargeStringArray};
+use crate::arrow::compute::filter;
 use crate::convert::{is_bytes, is_image_struct};
 use crate::error::DataError;
 
@@ -52,6 +53,38 @@ impl RawChunk {
             rows,
             content,
         })
+    }
+
+    /// Removes rows. In a format without lines, the others then have wrong positions.
+    ///
+    /// - `is_kept`: for each row.
+    pub fn retain(&mut self, is_kept: &[bool]) -> Result<(), DataError> {
+        fn retain<T>(rows: &mut Vec<T>, is_kept: &[bool]) {
+            let mut is_kept = is_kept.iter();
+            rows.retain(|_| is_kept.next() == Some(&true));
+            rows.shrink_to_fit();
+        }
+        let (mask, file) = (BooleanArray::from(is_kept.to_vec()), &self.file);
+        let kept = |array: &dyn Array| {
+            filter(array, &mask).map_err(|e| DataError::source(file, e.to_string()))
+        };
+        match &mut self.content {
+            RawRows::Objects(objects) => retain(objects, is_kept),
+            RawRows::Columns(columns) => {
+                for column in columns {
+                    match column {
+                        RawColumn::Cells(cells) => {
+                            *cells = kept(&*cells)?.as_string::<i64>().clone();
+                        }
+                        RawColumn::Array(array) => *array = kept(array.as_ref())?,
+                        RawColumn::Json(values) => retain(values, is_kept),
+                    }
+                }
+            }
+        }
+        retain(&mut self.positions, is_kept);
+        self.rows = mask.true_count();
+        Ok(())
     }
 
     /// The memory that its columns of bytes take.

@@ -39,7 +39,7 @@ pub(super) fn true_format(
     }
     log.note(Notice::source(match (named, found) {
         _ if named == found => return Ok(found),
-        (Format::Text, Format::Csv | Format::Json) => "read as a table. A spec without data.label, such as that of a language model, reads it as lines of text (--type text=text)".to_owned(),
+        (Format::Text, Format::Csv | Format::Json) => "read as a table. A spec without data.label, such as that of a language model, reads it as lines of text (with init or dataset add: --type text=text)".to_owned(),
         (_, Format::Csv) => format!("this is not {} but a text file, and is read as CSV", named.name()),
         _ => format!("this is not {} but {}, and is read as such", named.name(), found.name()),
     }));

@@ -113,7 +113,7 @@ impl CsvRows {
         }
         if dialect.delimiter == BLANKS && reading.delimiter.is_none() {
             log.note(Notice::source(
-                "blanks are read as separators. If they are part of the values, set data.delimiter: \",\" (--delimiter ,)",
+                "blanks are read as separators. If they are part of the values, set data.delimiter: \",\" (with init or dataset add: --delimiter ,)",
             ));
         }
         let mut record = ByteRecord::new();
@@ -144,7 +144,7 @@ impl CsvRows {
             && let Some(separator) = dialect::possible_delimiter(&dialect.rows)
         {
             log.note(Notice::source(format!(
-                "read as one column; if {separator:?} separates values, set data.delimiter: {separator:?} (--delimiter '{separator}')"
+                "read as one column; if {separator:?} separates values, set data.delimiter: {separator:?} (with init or dataset add: --delimiter '{separator}')"
             )));
         }
         let headings: Vec<Heading> = names.into_iter().map(|n| Heading::new(n, None)).collect();
@@ -210,7 +210,7 @@ impl CsvRows {
         if is_longer {
             let advice = match self.delimiter {
                 _ if self.row == 1 => {
-                    "if the header is in a later line, set data.skip (--skip) to the number of lines above it"
+                    "if the header is in a later line, set data.skip (with init or dataset add: --skip) to the number of lines above it"
                 }
                 BLANKS => "put values that contain blanks in quotes",
                 _ => {

@@ -2,12 +2,13 @@
 
 use std::cell::RefCell;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Cursor, Read};
 use std::path::Path;
 use std::rc::Rc;
 
 use bonfire_spec::id::Digest;
 
+use super::thinning::Thinning;
 use crate::error::{DataError, SkippedRow};
 use crate::notice::Notice;
 
@@ -30,6 +31,8 @@ struct Inner {
     skipped: Option<Vec<SkippedRow>>,
     /// The rows whose image cannot be read.
     skipped_images: Vec<SkippedRow>,
+    /// `None` if all rows are read.
+    thinning: Option<Thinning>,
 }
 
 impl ImportLog {
@@ -38,6 +41,15 @@ impl ImportLog {
         let log = ImportLog::default();
         log.0.borrow_mut().skipped = skips_rows.then(Vec::new);
         log
+    }
+
+    /// Makes the readers with this log read only a part of their files.
+    pub fn set_thinning(&self, thinning: Option<Thinning>) {
+        self.0.borrow_mut().thinning = thinning;
+    }
+
+    pub fn thinning(&self) -> Option<Thinning> {
+        self.0.borrow().thinning
     }
 
     pub fn skips_rows(&self) -> bool {
@@ -163,13 +175,18 @@ impl ImportLog {
 
 /// A file whose bytes are counted and hashed as they are read.
 pub(super) struct HashedFile {
-    file: File,
+    file: Box<dyn Read>,
     log: ImportLog,
 }
 
 impl HashedFile {
     pub fn open(path: &Path, log: ImportLog) -> Result<HashedFile, DataError> {
-        let file = File::open(path).map_err(|e| DataError::read(path, e))?;
+        let failed = |e| DataError::read(path, e);
+        let lines = log.thinning().map(|thinning| thinning.lines(path));
+        let file: Box<dyn Read> = match lines.transpose().map_err(failed)?.flatten() {
+            Some(lines) => Box::new(Cursor::new(lines)),
+            None => Box::new(File::open(path).map_err(failed)?),
+        };
         Ok(HashedFile { file, log })
     }
 }

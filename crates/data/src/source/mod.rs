@@ -15,10 +15,12 @@ mod parquet;
 #[cfg(test)]
 mod tests;
 mod text;
+mod thinning;
 mod unread;
 mod workbook;
 
 use std::io::Read;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::arrow::array::LargeStringArray;
@@ -35,6 +37,7 @@ pub(crate) use self::images::{ImageFiles, is_image_name};
 pub use self::images::{ImageSets, image_sets};
 pub(crate) use self::import_log::ImportLog;
 pub(crate) use self::parquet::run_decoder;
+use self::thinning::Thinning;
 use self::unread::OtherImages;
 pub(crate) use self::unread::counted;
 use crate::error::DataError;
@@ -108,6 +111,7 @@ pub(crate) struct SourceReader {
     /// The files, if they are images.
     images: Option<ImageFiles>,
     other_images: OtherImages,
+    is_cut: bool,
 }
 
 struct OpenFile {
@@ -116,6 +120,8 @@ struct OpenFile {
     order: Vec<Option<usize>>,
     /// Columns encoded in the names of the file's folders.
     partitions: Vec<(String, Option<String>)>,
+    /// See [`Thinning::enough`].
+    enough: Option<Range<u64>>,
 }
 
 impl SourceReader {
@@ -126,6 +132,16 @@ impl SourceReader {
     pub fn open(
         source: &Path,
         options: &ImportOptions,
+        progress: &mut dyn FnMut(Progress) -> bool,
+    ) -> Result<SourceReader, DataError> {
+        SourceReader::open_thinned(source, options, u64::MAX, progress)
+    }
+
+    /// Like [`SourceReader::open`], but reads only about `bytes` of a larger source, if its format allows that.
+    pub fn open_thinned(
+        source: &Path,
+        options: &ImportOptions,
+        bytes: u64,
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<SourceReader, DataError> {
         let Files {
@@ -147,6 +163,9 @@ impl SourceReader {
                 Err(_) if format == Format::Images => 0, // reported with its row
                 Err(error) => return Err(DataError::read(file, error)),
             };
+        }
+        if bytes_total > bytes {
+            log.set_thinning(Thinning::plan(format, &mut files, bytes));
         }
         // All images together are like one file.
         let images = (format == Format::Images)
@@ -172,6 +191,7 @@ impl SourceReader {
             bytes_total,
             images,
             other_images: OtherImages::new(other_images),
+            is_cut: false,
         };
         source.open_next_file()?;
         Ok(source)
@@ -237,6 +257,11 @@ impl SourceReader {
         self.open.is_none()
     }
 
+    /// Whether only the beginning of one of its files was read.
+    pub fn is_cut(&self) -> bool {
+        self.is_cut
+    }
+
     /// Reads `rows` rows, or fewer at the end of the source or if they have many bytes. Each chunk comes from one file.
     pub fn read_block(&mut self, rows: usize) -> Result<Vec<RawChunk>, DataError> {
         let mut chunks = Vec::new();
@@ -252,6 +277,11 @@ impl SourceReader {
                     open.arrange_columns(&mut chunk);
                     self.other_images.remove_named(&chunk);
                     chunks.push(chunk);
+                    let read = self.log.bytes();
+                    if open.enough.as_ref().is_some_and(|at| at.contains(&read)) {
+                        (self.open, self.is_cut) = (None, true);
+                        self.open_next_file()?;
+                    }
                 }
                 None => {
                     open.reader.close()?;
@@ -270,6 +300,8 @@ impl SourceReader {
                 continue;
             }
             self.check_format(&path)?;
+            let thinning = self.log.thinning();
+            let enough = thinning.map(|thinning| thinning.enough(&path, self.log.bytes()));
             let Some(mut reader) = self.open_reader(&path, self.log.clone())? else {
                 continue;
             };
@@ -296,6 +328,7 @@ impl SourceReader {
                 reader,
                 order,
                 partitions,
+                enough,
             });
             return Ok(());
         }

@@ -55,7 +55,12 @@ impl ParquetRows {
             let kept: Vec<usize> = kept.map(|(i, _)| i).collect();
             let mask = ProjectionMask::roots(builder.parquet_schema(), kept);
             let batch_rows = batch_rows(builder.metadata());
-            let builder = builder.with_projection(mask).with_batch_size(batch_rows);
+            let mut builder = builder.with_projection(mask).with_batch_size(batch_rows);
+            if let Some(thinning) = log.thinning() {
+                let (groups, selection) = thinning.rows(builder.metadata());
+                builder = builder.with_row_groups(groups);
+                builder = builder.with_row_selection(selection);
+            }
             Ok((rows, builder.build()?, types, excluded))
         });
         let (rows, reader, types, excluded) = opened?;
@@ -145,7 +150,10 @@ impl RowReader for ParquetRows {
     }
 
     fn close(&mut self) -> Result<(), DataError> {
-        self.log.hash_file(&self.path)
+        match self.log.thinning() {
+            Some(_) => Ok(()),
+            None => self.log.hash_file(&self.path),
+        }
     }
 }
 

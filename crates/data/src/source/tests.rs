@@ -163,21 +163,21 @@ fn a_few_texts_among_numbers_are_an_error() {
         "a.csv",
         column(9, "12O\nNA"),
         Err(
-            "DIR/a.csv: line 11, row 10, column a: \"12O\" is not a number, but 9 of 10 values are numbers: correct the cell, add it to data.null_values, or set data.types: { a: categorical } (--type a=categorical)",
+            "DIR/a.csv: line 11, row 10, column a: \"12O\" is not a number, but 9 of 10 values are numbers: correct the cell, set data.null_values: [\"12O\", \"NA\"] (with init or dataset add: --null-value 12O --null-value NA), or set data.types: { a: categorical } (with init or dataset add: --type a=categorical)",
         ),
     );
     check(
         "a.csv",
         column(98, "x\n9007199254740993"),
         Err(
-            "DIR/a.csv: line 101, row 100, column a: \"9007199254740993\" is too large for an exact number, but 98 of 100 values are numbers: correct the cell, add it to data.null_values, or set data.types: { a: categorical } (--type a=categorical)",
+            "DIR/a.csv: line 101, row 100, column a: \"9007199254740993\" is too large for an exact number, but 98 of 100 values are numbers: correct the cell, set data.null_values: [\"9007199254740993\"] (with init or dataset add: --null-value 9007199254740993), or set data.types: { a: categorical } (with init or dataset add: --type a=categorical)",
         ),
     );
     check(
         "a.csv",
         column(99, "9007199254740993"),
         Err(
-            "DIR/a.csv: line 101, row 100, column a: \"9007199254740993\" is too large for an exact number, but 99 of 100 values are numbers: correct the cell, add it to data.null_values, or set data.types: { a: categorical } (--type a=categorical)",
+            "DIR/a.csv: line 101, row 100, column a: \"9007199254740993\" is too large for an exact number, but 99 of 100 values are numbers: correct the cell, set data.null_values: [\"9007199254740993\"] (with init or dataset add: --null-value 9007199254740993), or set data.types: { a: categorical } (with init or dataset add: --type a=categorical)",
         ),
     );
     let types = [("a", ColumnKind::Categorical)];

@@ -134,7 +134,7 @@ impl OtherImages {
     /// The notice for a table that is read without images.
     pub fn all(&self, source: &Path) -> Option<Notice> {
         let reason = format!(
-            "images beside a table. To read them instead, use the pattern '{}'; if a column names them, set data.image or --type COLUMN=image",
+            "images beside a table. To read them instead, use the pattern '{}'; if a column names them, set data.image (with init or dataset add: --type COLUMN=image)",
             source.join("**/*").display()
         );
         (!self.all.is_empty()).then(|| notice(self.all.iter(), &reason))

@@ -17,7 +17,7 @@ const CATEGORIES_MAX: u64 = 256;
 /// Phrases are categories if they have at most this many bytes on average, and each is in at least this many rows.
 const PHRASE_BYTES_MAX: u64 = 40;
 const PHRASE_ROWS_MIN: u64 = 3;
-/// Thousands of categories hardly repeat in the first rows of a table. There, phrases up to this mean length count, such as `store 12345`.
+/// Thousands of categories hardly repeat in a sample of a table. There, phrases up to this mean length count, such as `store 12345`.
 const NAME_BYTES_MAX: u64 = 20;
 /// Phrases without blanks, as in Chinese, have at least this many characters.
 const PHRASE_CHARS_MIN: usize = 5;
@@ -120,8 +120,8 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
     if matches!(input, Input::Image(_) | Input::Text(_)) {
         dropped.clear(); // no other column is used anyway
     }
-    if let Rows::First(rows) = table.rows {
-        dropped.retain(|(column, _)| column.nulls < rows); // later rows may have values
+    if !table.rows.is_all() {
+        dropped.retain(|(column, _)| column.nulls < table.rows.count()); // other rows may have values
     }
     if matches!(input, Input::Table) && dropped.len() == others.len() {
         let reasons = not_used(
@@ -175,8 +175,7 @@ fn embedded_columns<'a>(
 /// Whether a column has more than [`CATEGORIES_MAX`] values that repeat, such as shops or postcodes.
 fn has_many_categories(column: &Column, seen: Rows) -> bool {
     let rows = seen.count();
-    let may_repeat_later =
-        matches!(seen, Rows::First(_)) && column.bytes.unwrap_or(0) <= NAME_BYTES_MAX * rows;
+    let may_repeat_later = !seen.is_all() && column.bytes.unwrap_or(0) <= NAME_BYTES_MAX * rows;
     let are_short = column.bytes.unwrap_or(0) <= PHRASE_BYTES_MAX * rows;
     let repeat = column
         .distinct
@@ -199,6 +198,13 @@ fn has_phrases(column: &Column) -> bool {
         text.trim().contains(' ') || text.chars().filter(needs_no_blank).count() >= PHRASE_CHARS_MIN
     };
     most_values(column, is_phrase) && !has_image_names(column)
+}
+
+/// Whether most of the common values of a column have letters that English lacks.
+pub(super) fn has_other_language(column: &Column) -> bool {
+    most_values(column, |text| {
+        text.chars().any(|c| c.is_alphabetic() && !c.is_ascii())
+    })
 }
 
 fn has_image_names(column: &Column) -> bool {
@@ -230,11 +236,10 @@ fn choose_label<'a>(
             });
     }
     let can_be = |column: &&Column| is_label(column, table.rows);
-    // If a table is sorted by its label, the first rows have a single class.
-    let is_sorted =
-        |column: &&Column| column.distinct == Some(1) && matches!(table.rows, Rows::First(_));
+    // The rows have a single class if the others are very rare, or if they are the first ones of a sorted table.
+    let may_be = |column: &&Column| column.distinct == Some(1) && !table.rows.is_all();
     let with_name = |name: &&str| {
-        let mut columns = columns.iter().filter(|c| can_be(c) || is_sorted(c));
+        let mut columns = columns.iter().filter(|c| can_be(c) || may_be(c));
         columns.find(|column| column.name.eq_ignore_ascii_case(name))
     };
     if let Some(column) = LABELS.iter().find_map(with_name) {
@@ -266,7 +271,9 @@ fn choose_task(label: &Column, rows: Rows) -> (Task, String) {
     if label.kind == ColumnKind::Numeric {
         let is_whole =
             |(value, _): &(String, u64)| value.parse().is_ok_and(|x: f64| x.fract() == 0.0);
-        let is_rare = |(_, rows): &(String, u64)| *rows < 2;
+        // One row of a sample stands for many. Among more than two values, it is rather the tail of a count.
+        let is_flag = distinct == 2 && !rows.is_all();
+        let is_rare = |(_, rows): &(String, u64)| *rows < 2 && !is_flag;
         let are_classes = distinct <= NUMERIC_CLASSES_MAX
             && distinct.saturating_mul(2) <= rows.count()
             && label.top.iter().all(is_whole)
@@ -293,6 +300,9 @@ fn choose_task(label: &Column, rows: Rows) -> (Task, String) {
     let classes = classes.join(", ");
     let seen = match rows {
         Rows::First(rows) if is_complete => format!(" (the first {rows} rows have no others)"),
+        Rows::Sample { rows, .. } if is_complete => {
+            format!(" (a sample of {rows} rows has no others)")
+        }
         _ => String::new(),
     };
     let alternative = match label.kind {
@@ -306,8 +316,8 @@ fn choose_task(label: &Column, rows: Rows) -> (Task, String) {
 }
 
 /// Why a column cannot be a feature; `None` if it can.
-fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
-    let rows = rows.count();
+fn why_unusable(column: &Column, seen: Rows) -> Option<String> {
+    let rows = seen.count();
     let all_differ = rows >= ID_ROWS_MIN && column.distinct == Some(rows - column.nulls.min(rows));
     if column.nulls >= rows {
         return Some("is empty".into());
@@ -328,9 +338,12 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
         ColumnKind::Image => Some("has images; a cnn can learn from them, with data.image".into()),
         ColumnKind::Numeric => {
             let span = column.max.zip(column.min).map(|(max, min)| max - min);
-            // The first or the last numbers may be among the missing ones.
-            let spans =
-                rows.saturating_sub(1 + column.nulls) as f64..=rows.saturating_sub(1) as f64;
+            let spans = match seen {
+                // The number of all rows may be an estimate.
+                Rows::Sample { of, .. } => 0.85 * of as f64..=1.15 * of as f64,
+                // The first or the last numbers may be among the missing ones.
+                _ => rows.saturating_sub(1 + column.nulls) as f64..=rows.saturating_sub(1) as f64,
+            };
             let is_row_number = 10 * column.nulls <= rows
                 && span.is_some_and(|span| span.fract() == 0.0 && spans.contains(&span));
             match all_differ {

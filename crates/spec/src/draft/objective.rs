@@ -32,6 +32,12 @@ pub(super) fn line(choice: &Choice<'_>, rows: Rows) -> String {
 fn for_rare_class(label: &Column, rows: Rows) -> Option<String> {
     let (names, counts) = all_classes(label)?;
     let classes = names.len();
+    if let (1, Rows::Sample { rows, .. }) = (classes, rows) {
+        return Some(format!(
+            "# A sample of {rows} rows has only one class, so a model that never predicts the others can have a high accuracy.\n  \
+             objective: {{ metric: valid.macro_f1, goal: maximize }} # gives all classes the same weight"
+        ));
+    }
     let rarest = (0..classes).min_by_key(|class| counts[*class])?;
     let share = counts[rarest] as f64 / counts.iter().sum::<u64>() as f64;
     if share * classes as f64 >= RARE {
@@ -52,6 +58,7 @@ fn for_rare_class(label: &Column, rows: Rows) -> Option<String> {
     let of = match rows {
         Rows::All(_) => "the rows".to_owned(),
         Rows::First(rows) => format!("the first {rows} rows"),
+        Rows::Sample { rows, .. } => format!("a sample of {rows} rows"),
     };
     Some(format!(
         "# The class {} is rare ({:.1} % of {of}), so a model that never predicts it can have a high accuracy.\n  \

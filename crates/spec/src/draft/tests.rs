@@ -55,6 +55,7 @@ fn draft_of_rows(columns: &[Column], label: Option<&str>, rows: Rows) -> Result<
         valid: None,
         title: "my data",
         reading: &Reading::default(),
+        types: &BTreeMap::new(),
         columns,
         rows,
         rows_expected: ROWS,
@@ -266,6 +267,24 @@ fn texts_and_images_beside_other_columns_are_embedded() {
 }
 
 #[test]
+fn a_class_that_a_sample_hardly_has_is_rare() {
+    let sample = Rows::Sample {
+        rows: ROWS,
+        of: 1_000 * ROWS,
+    };
+    let once = Column {
+        top: vec![("0".into(), ROWS - 1), ("1".into(), 1)],
+        ..column("y", ColumnKind::Numeric, 2)
+    };
+    let never = classes("y", 1);
+    for (label, metric) in [(once, "valid.average_precision"), (never, "valid.macro_f1")] {
+        let found = draft_of_rows(&[number("a"), label], None, sample).unwrap();
+        let spec = check(found.text.as_bytes(), &[]).unwrap();
+        assert_eq!(spec.objective.metric, metric, "{}", found.text);
+    }
+}
+
+#[test]
 fn small_tables_are_cross_validated() {
     let columns = [number("a"), classes("b", 2)];
     for (rows_expected, folds) in [(49, 0), (50, 5), (10_000, 5), (10_001, 0)] {
@@ -274,6 +293,7 @@ fn small_tables_are_cross_validated() {
             valid: None,
             title: "a",
             reading: &Reading::default(),
+            types: &BTreeMap::new(),
             columns: &columns,
             rows: Rows::First(ROWS),
             rows_expected,

@@ -23,13 +23,19 @@ pub enum Rows {
     All(u64),
     /// Only the first rows. Later ones may have more classes and change the size of the last batch, so these are not checked.
     First(u64),
+    /// Rows from all over about `of` rows. As little is checked as with the first ones.
+    Sample { rows: u64, of: u64 },
 }
 
 impl Rows {
     pub fn count(self) -> u64 {
         match self {
-            Rows::All(rows) | Rows::First(rows) => rows,
+            Rows::All(rows) | Rows::First(rows) | Rows::Sample { rows, .. } => rows,
         }
+    }
+
+    pub fn is_all(self) -> bool {
+        matches!(self, Rows::All(_))
     }
 }
 

@@ -72,7 +72,7 @@ impl Checker<'_> {
         let problem = match (all_classes(label), rows) {
             (Some((names, _)), Rows::All(_)) => positive_problem(spec, &names),
             // Later rows may have further classes.
-            (Some((names, _)), Rows::First(_)) if names.len() <= 2 => None,
+            (Some((names, _)), _) if names.len() <= 2 => None,
             _ => missing_positive(spec),
         };
         if let Some(problem) = problem {

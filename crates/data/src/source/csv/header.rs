@@ -51,7 +51,7 @@ impl Header {
         let shown = shown.join(", ");
         if content == Content::ProbablyNames {
             notices.push(Notice::source(format!(
-                "the first row ({shown}, ...) is read as column names. If it is data, set data.header: false (--header false)"
+                "the first row ({shown}, ...) is read as column names. If it is data, set data.header: false (with init or dataset add: --header false)"
             )));
         }
         let is_empty = |column: usize| {
@@ -61,7 +61,7 @@ impl Header {
         if !is_present {
             if given.is_none() {
                 notices.push(Notice::source(format!(
-                    "no header: the first row ({shown}, ...) looks like data, so the columns are named 0 to {}. If it is the header, set data.header: true (--header true)",
+                    "no header: the first row ({shown}, ...) looks like data, so the columns are named 0 to {}. If it is the header, set data.header: true (with init or dataset add: --header true)",
                     width.saturating_sub(1)
                 )));
             }
@@ -102,7 +102,7 @@ impl Header {
         let names = names.into_iter().enumerate().map(column).collect();
         notices.extend(unnamed.map(|i| {
             Notice::source(format!(
-                "the header ({shown}, ...) has no name for column {}, so it is called \"Unnamed: {i}\". If this row is a title, set data.skip (--skip) to the number of lines above the header",
+                "the header ({shown}, ...) has no name for column {}, so it is called \"Unnamed: {i}\". If this row is a title, set data.skip (with init or dataset add: --skip) to the number of lines above the header",
                 i + 1
             ))
         }));

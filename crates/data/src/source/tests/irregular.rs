@@ -88,7 +88,8 @@ fn blanks_separate_values() {
     let names = "full name\nAnn Lee\nBob Ray\n";
     let found = read("a.csv", names, &ImportOptions::default());
     assert!(
-        found.starts_with("full name:categorical 2") && found.ends_with("(--delimiter 'space')"),
+        found.starts_with("full name:categorical 2")
+            && found.ends_with("(with init or dataset add: --delimiter 'space')"),
         "{found}"
     );
     for delimiter in ["space", " "] {
@@ -209,7 +210,7 @@ fn advice_can_be_pasted() {
             ..Reading::default()
         }),
     );
-    let advice = r#"set data.types: { "zip: it's, here": categorical } (--type='zip: it'\''s, here=categorical')"#;
+    let advice = r#"set data.types: { "zip: it's, here": categorical } (with init or dataset add: --type='zip: it'\''s, here=categorical')"#;
     assert!(found.ends_with(advice), "{found}");
 }
 

@@ -58,7 +58,7 @@ fn last_row_may_be_cut_off_inside_a_quoted_value() {
 
 #[test]
 fn notice_says_how_to_keep_leading_zeros() {
-    let notice = "column \"zip\": read as numbers without leading zeros; to keep the zeros, set data.types: { zip: categorical } (--type zip=categorical)";
+    let notice = "column \"zip\": read as numbers without leading zeros; to keep the zeros, set data.types: { zip: categorical } (with init or dataset add: --type zip=categorical)";
     check_notices("a.csv", "zip\n01000\n99999\n", &[notice]);
     check_notices("a.csv", "x\n0\n0.5\n-0.5\n", &[]);
 }
@@ -76,15 +76,15 @@ fn notices_describe_times_and_nested_values() {
 #[test]
 fn notices_say_which_rows_are_not_data() {
     let title = "the row \"Rates\" above the header is left out";
-    let years = "the first row (land, 2019, 2020, ...) is read as column names. If it is data, set data.header: false (--header false)";
+    let years = "the first row (land, 2019, 2020, ...) is read as column names. If it is data, set data.header: false (with init or dataset add: --header false)";
     check_notices(
         "a.csv",
         "Rates\n\nland,2019,2020\nAruba,9.5,9\n",
         &[title, years],
     );
-    let texts = "the first row (Anna, Bonn, ...) is read as column names. If it is data, set data.header: false (--header false)";
+    let texts = "the first row (Anna, Bonn, ...) is read as column names. If it is data, set data.header: false (with init or dataset add: --header false)";
     check_notices("a.csv", "Anna,Bonn\nBob,Ulm\n", &[texts]);
-    let unnamed = "the header (Rates, , ...) has no name for column 2, so it is called \"Unnamed: 1\". If this row is a title, set data.skip (--skip) to the number of lines above the header";
+    let unnamed = "the header (Rates, , ...) has no name for column 2, so it is called \"Unnamed: 1\". If this row is a title, set data.skip (with init or dataset add: --skip) to the number of lines above the header";
     check_notices("a.csv", "Rates,\n1,2\n3,4\n", &[unnamed]);
 }
 
