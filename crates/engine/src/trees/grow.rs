@@ -253,12 +253,14 @@ impl Grower<'_> {
 
 /// Divides rows, and keeps their order on both sides. There is no branch that depends on a row.
 fn partition(rows: &mut [u32], goes_left: impl Fn(u32) -> bool) -> (&mut [u32], &mut [u32]) {
+    // In a loop of their own, many rows are fetched at the same time.
+    let sides: Vec<bool> = rows.iter().map(|row| goes_left(*row)).collect();
     let (mut right, mut left_count) = (vec![0; rows.len()], 0);
-    for index in 0..rows.len() {
+    for (index, goes_left) in sides.into_iter().enumerate() {
         let row = rows[index];
         rows[left_count] = row;
         right[index - left_count] = row;
-        left_count += usize::from(goes_left(row));
+        left_count += usize::from(goes_left);
     }
     let (left, rest) = rows.split_at_mut(left_count);
     rest.copy_from_slice(&right[..rest.len()]);

@@ -1,5 +1,7 @@
 //! Adds up the derivatives of rows for each bin of the columns that a tree uses.
 
+use std::cell::Cell;
+
 use rayon::prelude::*;
 
 use super::split::Sums;
@@ -9,6 +11,10 @@ use super::table::{LANES, Table};
 const PARALLEL_VALUES_MIN: usize = 1 << 16;
 /// More rows are divided, so that a table with few columns uses all threads too.
 const TASK_ROWS_MAX: usize = 1 << 15;
+/// The bins of this many rows are fetched before they are used.
+const BLOCK_ROWS: usize = 256;
+/// Unused bins after those of a tile.
+const PADDING: usize = 256;
 
 /// The columns that a tree uses, and where their bins are in a histogram.
 pub(super) struct Layout<'a> {
@@ -22,7 +28,8 @@ struct Tile<'a> {
     rows: &'a [[u8; LANES]],
     /// The lanes that are used, each with its first bin among those of the tile.
     lanes: Vec<(usize, usize)>,
-    bins: usize,
+    /// Its part of a histogram.
+    bins: std::ops::Range<usize>,
 }
 
 impl<'a> Layout<'a> {
@@ -38,13 +45,13 @@ impl<'a> Layout<'a> {
             let mut tile = Tile {
                 rows: &table.tiles[columns[0] / LANES],
                 lanes: Vec::new(),
-                bins: 0,
+                bins: start..start,
             };
             for column in columns {
                 let bins = table.columns[*column].bins.count();
                 layout.columns.push((*column, start..start + bins));
-                tile.lanes.push((column % LANES, tile.bins));
-                tile.bins += bins;
+                tile.lanes.push((column % LANES, tile.bins.len()));
+                tile.bins.end += bins;
                 start += bins;
             }
             layout.tiles.push(tile);
@@ -57,7 +64,7 @@ impl<'a> Layout<'a> {
         self.has_threads && rows * self.columns.len() >= PARALLEL_VALUES_MIN
     }
 
-    /// The histogram of some rows.
+    /// The histogram of some rows. It ends with [`PADDING`].
     ///
     /// - `derivatives`: those of all rows of the table.
     pub fn histogram(&self, rows: &[u32], derivatives: &[Sums]) -> Vec<Sums> {
@@ -72,17 +79,21 @@ impl<'a> Layout<'a> {
         }
         let derivatives: Vec<Sums> = rows.iter().map(|row| derivatives[*row as usize]).collect();
         let bins = self.columns.last().map_or(0, |(_, bins)| bins.end);
-        let mut histogram = vec![Sums::default(); bins];
-        let mut rest = &mut histogram[..];
-        let parts = self
-            .tiles
-            .iter()
-            .filter_map(|tile| Some((tile, rest.split_off_mut(..tile.bins)?)));
-        let fill = |(tile, bins): (&Tile<'_>, &mut [Sums])| tile.fill(rows, &derivatives, bins);
+        let mut histogram = vec![Sums::default(); bins + PADDING];
         if self.is_parallel(rows.len()) {
-            Vec::from_iter(parts).into_par_iter().for_each(fill);
+            let of_tile = |tile: &Tile<'_>| {
+                let mut bins = vec![Sums::default(); tile.bins.len() + PADDING];
+                tile.fill(rows, &derivatives, &mut bins);
+                bins
+            };
+            let parts: Vec<_> = self.tiles.par_iter().map(of_tile).collect();
+            for (tile, part) in self.tiles.iter().zip(parts) {
+                histogram[tile.bins.clone()].copy_from_slice(&part[..tile.bins.len()]);
+            }
         } else {
-            parts.for_each(fill);
+            for tile in &self.tiles {
+                tile.fill(rows, &derivatives, &mut histogram[tile.bins.start..]);
+            }
         }
         histogram
     }
@@ -103,16 +114,27 @@ impl Tile<'_> {
         }
     }
 
+    /// - `bins`: begins with those of this tile, and has [`PADDING`] after them.
     fn fill_lanes<const N: usize>(&self, rows: &[u32], derivatives: &[Sums], bins: &mut [Sums]) {
-        let lanes: [(usize, usize); N] = std::array::from_fn(|i| {
+        // With a bin for each value of a byte, the inner loop needs no check of bounds. These windows overlap, so they are cells.
+        let bins = Cell::from_mut(bins).as_slice_of_cells();
+        let lanes: [(usize, &[Cell<Sums>]); N] = std::array::from_fn(|i| {
             let (lane, first) = self.lanes[i];
-            (if N == LANES { i } else { lane % LANES }, first)
+            let lane = if N == LANES { i } else { lane % LANES };
+            (lane, &bins[first..first + 256])
         });
-        for (row, derivatives) in rows.iter().zip(derivatives) {
-            let (row, derivatives) = (&self.rows[*row as usize], *derivatives);
-            for (lane, first) in lanes {
-                let bin = &mut bins[first + usize::from(row[lane])];
-                *bin = *bin + derivatives;
+        let mut block = [[0; LANES]; BLOCK_ROWS];
+        for (rows, derivatives) in rows.chunks(BLOCK_ROWS).zip(derivatives.chunks(BLOCK_ROWS)) {
+            // Most of these rows are not in the cache. In a loop that does nothing else, the processor fetches many at the same time.
+            for (copy, row) in block.iter_mut().zip(rows) {
+                *copy = self.rows[*row as usize];
+            }
+            for (row, derivatives) in block.iter().zip(derivatives) {
+                let derivatives = *derivatives;
+                for (lane, bins) in lanes {
+                    let bin = &bins[usize::from(row[lane])];
+                    bin.set(bin.get() + derivatives);
+                }
             }
         }
     }
