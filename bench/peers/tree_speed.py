@@ -1,6 +1,7 @@
 """A2: the time of `bonfire run` for one model of trees, beside a Python program with LightGBM and equal settings.
 
 Both start, read a Parquet file, train on 80 % of its rows with all cores, evaluate on the others, and save the model.
+A3 (--sweep): the same for a grid of twenty models, one after the other. The peer is Optuna with LightGBM, which makes its bins once.
 Prints one JSON object for each table, with the fields of bench/src/row.rs.
 """
 
@@ -27,7 +28,9 @@ task: classification
 model: {{ kind: trees, learning_rate: 0.1, depth: 6, min_leaf_weight: 1, l2: 1 }}
 train: {{ epochs: {rounds} }}
 """
-PEER = """
+GRID = {"depth": [3, 4, 5, 6, 7], "row_share": [0.8, 1.0], "column_share": [0.6, 1.0]}
+SEARCH = {"sampler": {"kind": "grid"}, "parameters": {f"model.{key}": {"values": GRID[key]} for key in GRID}}
+PEER_ROWS = """
 import lightgbm, pyarrow.parquet, numpy
 table = pyarrow.parquet.read_table("rows.parquet")
 y = table["label"].to_numpy()
@@ -36,9 +39,29 @@ settings = dict(learning_rate=0.1, max_depth=6, num_leaves=64, min_sum_hessian_i
 settings |= dict(min_data_in_leaf=1, lambda_l2=1)
 settings |= dict(objective="binary") if y.max() == 1 else dict(objective="multiclass", num_class=y.max() + 1)
 end = len(y) * 4 // 5
+"""
+PEER = """
 model = lightgbm.train(settings | dict(verbose=-1), lightgbm.Dataset(x[:end], y[:end]), {rounds})
 model.predict(x[end:])
 model.save_model("model.txt")
+"""
+PEER_SWEEP = """
+import optuna
+optuna.logging.set_verbosity(optuna.logging.WARNING)
+rows = lightgbm.Dataset(x[:end], y[:end], params=settings | dict(verbose=-1)).construct()
+grid = {grid}
+
+def objective(trial):
+    depth, row_share, column_share = (trial.suggest_categorical(key, values) for key, values in grid.items())
+    own = dict(max_depth=depth, num_leaves=2**depth, feature_fraction=column_share, verbose=-1)
+    own |= dict(bagging_fraction=row_share, bagging_freq=1)
+    model = lightgbm.train(settings | own, rows, {rounds})
+    model.save_model(f"model{{trial.number}}.txt")
+    p = model.predict(x[end:])
+    p = numpy.column_stack([1 - p, p]) if p.ndim == 1 else p
+    return -numpy.log(p[numpy.arange(len(p)), y[end:]]).mean()
+
+optuna.create_study(sampler=optuna.samplers.GridSampler(grid, seed=0)).optimize(objective)
 """
 
 
@@ -59,23 +82,25 @@ def timed(command: list[str], folder: Path) -> float:
     return time.monotonic() - began
 
 
-def compare(shape: str, pairs: int, rounds: int) -> None:
+def compare(shape: str, pairs: int, rounds: int, is_sweep: bool) -> None:
     ours, theirs = [], []
+    spec = SPEC.format(rounds=rounds) + (f"search: {json.dumps(SEARCH)}\n" if is_sweep else "")
+    program = (PEER_ROWS + (PEER_SWEEP if is_sweep else PEER)).format(rounds=rounds, grid=GRID)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         write_table(shape, folder / "rows.parquet")
-        (folder / "speed.yaml").write_text(SPEC.format(rounds=rounds))
+        (folder / "speed.yaml").write_text(spec)
         run = [os.environ["BONFIRE_BIN"], "run", "speed.yaml", "--slots", "1", "--quiet"]
         for pair in range(pairs):
             # In a new data directory, the rows are imported and prepared again.
             ours.append(timed([*run, "--data", f"data{pair}"], folder))
-            theirs.append(timed([sys.executable, "-c", PEER.format(rounds=rounds)], folder))
+            theirs.append(timed([sys.executable, "-c", program], folder))
     ratios = [peer / own for own, peer in zip(ours, theirs, strict=True)]
     row = {
-        "name": f"A2 {rounds} rounds on {SHAPES[shape][0]} rows with {shape}",
+        "name": f"{'A3 20 trials of' if is_sweep else 'A2'} {rounds} rounds on {SHAPES[shape][0]} rows with {shape}",
         "value": statistics.median(ours),
         "unit": "s",
-        "peer": "LightGBM",
+        "peer": "Optuna with LightGBM" if is_sweep else "LightGBM",
         "peer_value": statistics.median(theirs),
         "ratio": statistics.median(ratios),
         "ratio_low": min(ratios),
@@ -90,9 +115,10 @@ def main() -> None:
     parser.add_argument("--shape", choices=list(SHAPES), help="default: all")
     parser.add_argument("--pairs", type=int, default=5)
     parser.add_argument("--rounds", type=int, default=100)
+    parser.add_argument("--sweep", action="store_true")
     arguments = parser.parse_args()
     for shape in [arguments.shape] if arguments.shape else SHAPES:
-        compare(shape, arguments.pairs, arguments.rounds)
+        compare(shape, arguments.pairs, arguments.rounds, arguments.sweep)
 
 
 if __name__ == "__main__":
