@@ -74,6 +74,11 @@ const KNOWN: &[Ability] = &[
         is_needed: |spec| spec.program.as_deref().is_some_and(has_compressed_image),
         lack: "load a compressed image file: upgrade them, or unpack it",
     },
+    Ability {
+        name: "small-categories",
+        is_needed: Spec::splits_small_categories,
+        lack: "grow trees with train.small_categories: upgrade them, or set it to false",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 

@@ -9,12 +9,14 @@ use crate::spec::Spec;
 /// A name, which never changes because coordinators send it, and whether a spec uses the setting.
 type Setting = (&'static str, fn(&Spec) -> bool);
 
-/// The two that a submission sets by itself.
+/// Those that a submission sets by itself.
 pub const ROWS_VERSION: &str = "train.rows_version";
+pub const SMALL_CATEGORIES: &str = "train.small_categories";
 pub const GPU_IN_PERCENT: &str = "resources.gpu between quarters";
 
 const KNOWN: &[Setting] = &[
     (ROWS_VERSION, Spec::has_sharded_rows),
+    (SMALL_CATEGORIES, Spec::splits_small_categories),
     ("checkpoint.keep.trials", |spec| {
         spec.checkpoint.keep_trials.is_some()
     }),

@@ -50,3 +50,4 @@ pub use train::trainer::{
     AnyTrainer, GradientTrainer, RoundTrainer, Saved, SavedPart, ShardGradient, Sink, Snapshot,
     StepReport, Trainer, TrainerConfig,
 };
+pub use trees::BinnedRows;

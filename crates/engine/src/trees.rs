@@ -17,10 +17,11 @@ mod table;
 pub(crate) mod tree;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use bonfire_spec::Batch;
 use bonfire_spec::dataset::Encoding;
-use bonfire_spec::spec::{Spec, TreesSpec};
+use bonfire_spec::spec::{Spec, TreeMethod, TreesSpec};
 
 use crate::error::TrainError;
 use crate::metrics::MetricName;
@@ -30,14 +31,14 @@ use crate::numbers::random::hash;
 use crate::train::trainer::{RoundTrainer, Saved, SavedPart, Snapshot, StepReport, Trainer};
 use forest::Forest;
 use loss::{learned_outputs, predictions};
+pub use rows::BinnedRows;
 use rows::{Rows, values_of};
 
 /// Trains trees, one round in each step.
 pub(crate) struct Booster {
     settings: TreesSpec,
     seed: u64,
-    /// See [`Spec::has_own_grower`].
-    has_own_grower: bool,
+    method: TreeMethod,
     info: ModelInfo,
     forest: Forest,
     /// `None` if the trees only predict.
@@ -61,7 +62,7 @@ impl Booster {
         Booster {
             settings,
             seed: spec.train.seed,
-            has_own_grower: spec.has_own_grower(),
+            method: spec.tree_method(),
             forest: Forest::new(inputs, loss.outputs()),
             info: ModelInfo::without_tensors(loss),
             training: None,
@@ -70,21 +71,18 @@ impl Booster {
 }
 
 impl RoundTrainer for Booster {
-    fn read_rows(
-        &mut self,
+    fn bin_rows(
+        &self,
         encodings: &[Encoding],
         batches: &mut dyn Iterator<Item = Batch>,
-    ) -> Result<(), TrainError> {
-        let loss = &self.info.loss_function;
-        let rows = Rows::read(
-            &mut self.forest,
-            loss,
-            self.has_own_grower,
-            encodings,
-            batches,
-        )?;
+    ) -> Result<BinnedRows, TrainError> {
+        let (inputs, loss) = (self.forest.inputs, &self.info.loss_function);
+        BinnedRows::read(inputs, loss, self.method, encodings, batches)
+    }
+
+    fn use_rows(&mut self, rows: Arc<BinnedRows>) -> Result<(), TrainError> {
         self.training = Some(Training {
-            rows,
+            rows: Rows::new(rows, &mut self.forest, &self.info.loss_function)?,
             evaluated: HashMap::new(),
         });
         Ok(())
@@ -95,10 +93,11 @@ impl RoundTrainer for Booster {
             return Err(TrainError::EmptyStep { step });
         };
         let loss_function = &self.info.loss_function;
+        let all = Arc::clone(&rows.binned);
         let mut tally = self.info.empty_tally();
-        let (predictions, predicted) = predictions(&rows.scores, &rows.target, loss_function);
+        let (predictions, predicted) = predictions(&rows.scores, &all.target, loss_function);
         self.info
-            .count(&mut tally, None, &predictions, &rows.target, &rows.weights);
+            .count(&mut tally, None, &predictions, &all.target, &all.weights);
         let loss = self.info.metrics(&tally).first().map(|(_, loss)| *loss);
         if !loss.is_some_and(f64::is_finite) {
             return Err(TrainError::NonFinite { step, what: "loss" });
@@ -109,10 +108,10 @@ impl RoundTrainer for Booster {
         self.forest.trees.extend(trees);
         Ok(StepReport {
             loss,
-            grad_norm: (squares / rows.count as f64).sqrt(),
+            grad_norm: (squares / all.count as f64).sqrt(),
             lr: self.settings.learning_rate,
-            samples: rows.count as u64,
-            marks: rows.marks,
+            samples: all.count as u64,
+            marks: all.marks,
             metrics: self.info.metrics_of(&tally),
             tally,
         })

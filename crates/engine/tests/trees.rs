@@ -96,7 +96,8 @@ fn train(
         trainer.load(saved).unwrap();
     }
     let mut batches = std::iter::once(rows(1, count, classes));
-    trainer.read_rows(&encodings(), &mut batches).unwrap();
+    let binned = trainer.bin_rows(&encodings(), &mut batches).unwrap();
+    trainer.use_rows(binned.into()).unwrap();
     for round in rounds {
         trainer.round(round).unwrap();
         // Later evaluations build on this one.
@@ -131,15 +132,17 @@ fn trees_learn_from_numbers_gaps_and_categories() {
 
 #[test]
 fn resuming_on_other_threads_gives_the_same_trees() {
-    for (version, classes, count, settings) in [
-        (2, 1, 40_000, ""),
-        (2, 2, 9_000, "row_share: 0.5, l2: 0"),
-        (2, 4, 900, "row_share: 0.7, column_share: 0.6"),
-        (1, 1, 40_000, ""),
-        (1, 4, 900, "row_share: 0.7, column_share: 0.6"),
+    for (version, has_small_categories, classes, count, settings) in [
+        (2, false, 1, 40_000, ""),
+        (2, false, 2, 9_000, "row_share: 0.5, l2: 0"),
+        (2, false, 4, 900, "row_share: 0.7, column_share: 0.6"),
+        (2, true, 4, 300, "row_share: 0.7"),
+        (1, false, 1, 40_000, ""),
+        (1, false, 4, 900, "row_share: 0.7, column_share: 0.6"),
     ] {
         let mut spec = spec(settings);
         spec.train.trees_version = Some(version);
+        spec.train.small_categories = Some(has_small_categories);
         let on_threads = |threads, from: Option<&Saved>, rounds| {
             let pool = rayon::ThreadPoolBuilder::new()
                 .num_threads(threads)

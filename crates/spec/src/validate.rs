@@ -18,6 +18,7 @@ mod preview;
 mod rows_version;
 mod search;
 mod several_labels;
+mod small_categories;
 mod split;
 mod unused;
 mod valid_notices;

@@ -3,6 +3,7 @@
 mod batches;
 mod epoch_totals;
 mod hold;
+pub mod kept_bins;
 mod model_data;
 mod models;
 pub mod noop;

@@ -16,6 +16,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{dup2_stdout, getpgrp};
 
 use super::allocator::exit_if_out_of_memory;
+use super::builtin::kept_bins::KeptBins;
 use super::builtin::{noop, prepare, train};
 use super::inbox::Inbox;
 use super::outbox::Outbox;
@@ -66,6 +67,7 @@ pub fn executor_main() -> ExitCode {
         specs: SpecCache::default(),
         numerics: OnceCell::new(),
         preloader: None,
+        bins: KeptBins::default(),
     }
     .run()
 }
@@ -95,6 +97,8 @@ struct Executor {
     numerics: OnceCell<String>,
     /// Set if the last attempt ran a Python function.
     preloader: Option<program::Preloader>,
+    /// Empty unless the last attempt trained trees.
+    bins: KeptBins,
 }
 
 impl Executor {
@@ -103,8 +107,10 @@ impl Executor {
             pid: std::process::id(),
         });
         loop {
-            if self.preloader.is_some() && !self.inbox.wait_for_order(program::IDLE_MAX) {
+            let keeps_memory = self.preloader.is_some() || !self.bins.is_empty();
+            if keeps_memory && !self.inbox.wait_for_order(program::IDLE_MAX) {
                 self.preloader = None;
+                self.free_bins();
             }
             match self.inbox.next() {
                 ExecutorOrder::Setup { nice } => lower_priority(nice),
@@ -127,6 +133,9 @@ impl Executor {
             Ok(specs) => specs,
             Err(detail) => return failed(Failure::Unusable, detail),
         };
+        if spec.program.is_some() || !spec.model.is_trees() {
+            self.free_bins();
+        }
         let judged_metrics = sweep_spec.secondary_metrics().into_iter();
         let trial = Trial {
             spec,
@@ -147,15 +156,24 @@ impl Executor {
         match trial.spec.model {
             ModelSpec::Noop { x, sleep_ms } => noop::run(&trial, x, sleep_ms),
             _ => {
-                let end = train::run(trial, self.numerics.get_or_init(numerics_class));
+                let numerics = self.numerics.get_or_init(numerics_class);
+                let end = train::run(trial, numerics, &mut self.bins);
                 memory::return_freed();
                 end
             }
         }
     }
 
+    fn free_bins(&mut self) {
+        if !self.bins.is_empty() {
+            self.bins.clear();
+            memory::return_freed();
+        }
+    }
+
     fn prepare(&mut self, order: &PrepareOrder) {
         self.preloader = None;
+        self.free_bins();
         let prepared = catch_unwind(AssertUnwindSafe(|| prepare::run(order, &self.outbox)));
         let manifest = prepared.unwrap_or_else(|panic| Err(from_panic(panic.as_ref())));
         memory::return_freed();

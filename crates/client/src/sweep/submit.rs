@@ -117,7 +117,7 @@ pub async fn prepare(
     let data = Data::of(&manifest, valid_manifest.as_ref());
     let workers = workers(client, &spec, own_class).await?;
     let mut admitted = admit_file(file, &spec, Some(data), &workers)?;
-    fit_rows_version(&client.fleet, &mut admitted).await?;
+    fit_chosen_settings(&client.fleet, &mut admitted).await?;
     // If the rows are damaged, the trials say so, with the remedy.
     let found = findings::of_dataset(client, &spec, &manifest, valid_manifest.as_ref()).await;
     let mut findings = found.unwrap_or_else(|failure| {
@@ -200,16 +200,24 @@ async fn fit_gpus(client: &Client, spec: &mut Spec) -> Result<(), Error> {
     Ok(())
 }
 
-/// Takes back the version of the rows that admission has chosen, if the coordinator is too old for it.
-async fn fit_rows_version(fleet: &Fleet, admitted: &mut Admitted) -> Result<(), Error> {
-    if !admitted.spec.has_sharded_rows() {
+/// Takes back the settings that admission has chosen, if the coordinator is too old for them.
+async fn fit_chosen_settings(fleet: &Fleet, admitted: &mut Admitted) -> Result<(), Error> {
+    let spec = &mut admitted.spec;
+    if !spec.has_sharded_rows() && !spec.splits_small_categories() {
         return Ok(());
     }
     let fleet: FleetDocument = documents::get(fleet, documents::FLEET).await?;
-    if !fleet.settings.iter().any(|s| s == settings::ROWS_VERSION) {
-        admitted.spec.train.rows_version = None;
+    let lacks = |name: &str| !fleet.settings.iter().any(|known| known == name);
+    if spec.has_sharded_rows() && lacks(settings::ROWS_VERSION) {
+        spec.train.rows_version = None;
         let note = "the coordinator is an older version of bonfire, so each worker downloads all rows, and a large table that is \
                     sorted by class trains badly: upgrade it";
+        admitted.notices.notes.push(note.to_owned());
+    }
+    if spec.splits_small_categories() && lacks(settings::SMALL_CATEGORIES) {
+        spec.train.small_categories = None;
+        let note = "the coordinator is an older version of bonfire, so trees learn little about the small categories of a column \
+                    that has more than 16: upgrade it";
         admitted.notices.notes.push(note.to_owned());
     }
     Ok(())

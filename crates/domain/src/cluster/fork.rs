@@ -37,6 +37,10 @@ pub fn check(
             "train.rows_version",
             old.has_sharded_rows() == new.has_sharded_rows(),
         ),
+        (
+            "train.small_categories",
+            old.splits_small_categories() == new.splits_small_categories(),
+        ),
         ("train.strategy", old.train.strategy == new.train.strategy),
         (
             "train.virtual_shards",

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
 use bonfire_collective::{Part, ReduceError, Sums};
 use bonfire_spec::dataset::{Encoding, InputShape, OutputShape};
@@ -12,6 +13,7 @@ use crate::error::TrainError;
 use crate::metrics::MetricName;
 use crate::metrics::model_info::ModelInfo;
 use crate::train::device_sums::DeviceSums;
+use crate::trees::BinnedRows;
 
 /// What is needed to build a trainer.
 #[derive(Clone, Debug)]
@@ -214,18 +216,26 @@ pub trait GradientTrainer: Trainer {
 
 /// Trains a model that reads all rows at once, on one worker. Each step is a round over all of them.
 pub trait RoundTrainer: Trainer {
-    /// Reads all training rows. Must be called before the first round, and after [`Trainer::load`].
+    /// Reads all training rows, and sorts them into bins.
     ///
     /// - `encodings`: how the columns were converted into the input.
     /// - `batches`: must have the same rows in the same order in each attempt.
     ///
     /// # Errors
     /// [`TrainError::Batch`] if shapes or labels do not fit.
-    fn read_rows(
-        &mut self,
+    fn bin_rows(
+        &self,
         encodings: &[Encoding],
         batches: &mut dyn Iterator<Item = Batch>,
-    ) -> Result<(), TrainError>;
+    ) -> Result<BinnedRows, TrainError>;
+
+    /// Sets the training rows. Must be called before the first round, and after [`Trainer::load`].
+    ///
+    /// - `rows`: from this trainer, or from another one with the same prepared rows and the same [`Spec::tree_method`].
+    ///
+    /// # Errors
+    /// [`TrainError::Saved`] if the loaded trees were grown on other rows.
+    fn use_rows(&mut self, rows: Arc<BinnedRows>) -> Result<(), TrainError>;
 
     /// Trains a round. The report describes the model before it.
     ///

@@ -7,16 +7,18 @@
 
 use std::cmp::Reverse;
 
+use bonfire_spec::spec::FEW_CATEGORIES;
+
 use super::bins::{BINS_MAX, Bins};
 
-/// A column with at most this many categories has no codes, and each category has a bin.
-pub(super) const FEW_CATEGORIES: usize = 16;
-/// Of more categories, those with this many rows have a bin, up to a limit.
+/// Each of [`FEW_CATEGORIES`] has a bin, and they have no codes. Of more, those with this many rows have a bin, up to a limit.
 pub(super) const CATEGORY_ROWS_MIN: usize = 10;
+/// With `train.small_categories`, this many rows are enough.
+const SMALL_CATEGORY_ROWS_MIN: usize = 3;
 const BINNED_CATEGORIES_MAX: usize = 8 * BINS_MAX;
 const FOLDS: usize = 5;
-/// There is no code unless the categories differ by this many standard deviations more than they would by chance.
-const DEVIATIONS_MIN: f64 = 3.0;
+/// Categories count as different if they differ by this many standard deviations more than they would by chance.
+pub(super) const DEVIATIONS_MIN: f64 = 3.0;
 
 /// The category of each training row.
 pub(super) struct Categories {
@@ -44,14 +46,18 @@ impl Categories {
         Categories { of_rows, rows }
     }
 
-    fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.rows.len() - 1
     }
 
     /// The frequent categories in groups, as many as there are bins, with the bin of each row.
-    pub fn bins(&self) -> Vec<(Bins, Vec<u8>)> {
+    ///
+    /// - `has_small_categories`: see [`bonfire_spec::spec::TreeMethod::SmallCategories`].
+    pub fn bins(&self, has_small_categories: bool) -> Vec<(Bins, Vec<u8>)> {
         let rows_min = if self.count() <= FEW_CATEGORIES {
             1
+        } else if has_small_categories {
+            SMALL_CATEGORY_ROWS_MIN
         } else {
             CATEGORY_ROWS_MIN
         };

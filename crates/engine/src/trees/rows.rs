@@ -1,14 +1,16 @@
 //! Reads the training rows of trees, and adds the trees of a round to their scores.
 
+use std::sync::Arc;
+
 use bonfire_spec::dataset::Encoding;
-use bonfire_spec::spec::TreesSpec;
+use bonfire_spec::spec::{TreeMethod, TreesSpec};
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 use rayon::prelude::*;
 
 use super::forest::Forest;
 use super::grow::{Sample, grow};
 use super::table::{Features, Input, Table};
-use super::tree::Tree;
+use super::tree::{Code, Tree};
 use super::{forust, loss};
 use crate::error::{SavedError, TrainError};
 use crate::metrics::loss_function::LossFunction;
@@ -16,16 +18,17 @@ use crate::numbers::flat::sum_of_squares;
 use crate::numbers::random::Random;
 use crate::numbers::shapes::{check_length, feature_ranges};
 
-pub(super) struct Rows {
-    pub count: usize,
+/// The training rows of trees, sorted into bins. They depend only on the prepared rows and on the way to grow trees, so trials with other
+/// settings of the model or the loss can share them.
+pub struct BinnedRows {
+    pub(super) count: usize,
     /// See [`Batch::marks`].
-    pub marks: u64,
-    pub target: BatchTarget,
+    pub(super) marks: u64,
+    pub(super) target: BatchTarget,
     /// See [`Batch::weights`].
-    pub weights: Vec<f32>,
-    /// The outputs of the trees so far, shape `[count, outputs]`.
-    pub scores: Vec<f32>,
-    binned: Binned,
+    pub(super) weights: Vec<f32>,
+    codes: Vec<Code>,
+    bins: Binned,
 }
 
 enum Binned {
@@ -33,22 +36,29 @@ enum Binned {
     Forust(Box<forust::Rows>),
 }
 
-impl Rows {
-    /// A forest without trees gets its base scores and its codes from these rows.
+/// The training rows of one model.
+pub(super) struct Rows {
+    pub binned: Arc<BinnedRows>,
+    /// The outputs of the trees so far, shape `[rows, outputs]`.
+    pub scores: Vec<f32>,
+}
+
+impl BinnedRows {
+    /// - `width`: the number of inputs.
     ///
     /// # Errors
-    /// There are no rows or too many, or they do not fit the loss or the forest.
-    pub fn read(
-        forest: &mut Forest,
+    /// There are no rows or too many, or they do not fit the loss.
+    pub(super) fn read(
+        width: usize,
         loss: &LossFunction,
-        has_own_grower: bool,
+        method: TreeMethod,
         encodings: &[Encoding],
         batches: &mut dyn Iterator<Item = Batch>,
-    ) -> Result<Rows, TrainError> {
-        let width = forest.inputs;
+    ) -> Result<BinnedRows, TrainError> {
         let learned = loss::learned_outputs(loss);
         let mut inputs = empty_inputs(encodings, width);
-        let mut for_forust = (!has_own_grower).then(|| forust::Reader::new(encodings, width, loss));
+        let mut for_forust =
+            (method == TreeMethod::Forust).then(|| forust::Reader::new(encodings, width, loss));
         let Batch {
             target,
             rows: count,
@@ -65,42 +75,54 @@ impl Rows {
                 }
             }
         })?;
-        if forest.trees.is_empty() {
-            forest.base = loss::base_scores(loss, &target, &weights);
-        }
-        let mut scores = forest.base.repeat(count);
         let wanted = |row, output| loss::wanted(&target, row, output);
-        let binned = if let Some(reader) = for_forust {
+        let (bins, codes) = if let Some(reader) = for_forust {
             let (rows, codes) = reader.finish(count, &learned, wanted)?;
-            if forest.trees.is_empty() {
-                forest.codes = codes;
-            }
-            forest
-                .trees
-                .iter()
-                .for_each(|tree| rows.add_tree(tree, 0..count, &mut scores));
-            Binned::Forust(Box::new(rows))
+            (Binned::Forust(Box::new(rows)), codes)
         } else {
             let features = Features::new(inputs, &learned, wanted);
-            if forest.trees.is_empty() {
-                forest.codes.clone_from(&features.codes);
-            } else if forest.codes != features.codes {
-                return Err(SavedError::Trees.into());
-            }
-            forest
-                .trees
-                .iter()
-                .for_each(|tree| features.add_tree(tree, loss.outputs(), &mut scores));
-            Binned::Own(features.into_table(count))
+            let codes = features.codes.clone();
+            let table = features.into_table(count, method == TreeMethod::SmallCategories);
+            (Binned::Own(table), codes)
         };
-        Ok(Rows {
+        Ok(BinnedRows {
             count,
             marks,
             target,
             weights,
-            scores,
-            binned,
+            codes,
+            bins,
         })
+    }
+}
+
+impl Rows {
+    /// A forest without trees gets its base scores and its codes from these rows.
+    ///
+    /// # Errors
+    /// The forest was grown on other rows.
+    pub fn new(
+        binned: Arc<BinnedRows>,
+        forest: &mut Forest,
+        loss: &LossFunction,
+    ) -> Result<Rows, SavedError> {
+        if forest.trees.is_empty() {
+            forest.base = loss::base_scores(loss, &binned.target, &binned.weights);
+            forest.codes.clone_from(&binned.codes);
+        }
+        let mut scores = forest.base.repeat(binned.count);
+        for tree in &forest.trees {
+            match &binned.bins {
+                Binned::Own(table) => table
+                    .add_tree(tree, loss.outputs(), &mut scores)
+                    .ok_or(SavedError::Trees)?,
+                Binned::Forust(rows) => rows.add_tree(tree, 0..binned.count, &mut scores),
+            }
+        }
+        if matches!(binned.bins, Binned::Own(_)) && forest.codes != binned.codes {
+            return Err(SavedError::Trees);
+        }
+        Ok(Rows { binned, scores })
     }
 
     /// Grows a tree for each output that gets one, and adds them to the scores. Also returns the sum of the squared first derivatives.
@@ -114,7 +136,8 @@ impl Rows {
         predicted: &[f32],
         seed: impl Fn(u64) -> u64 + Sync,
     ) -> (Vec<Tree>, f64) {
-        let (rows, other_rows) = &Random(seed(u64::MAX)).draw(self.count, settings.row_share);
+        let all = &*self.binned;
+        let (rows, other_rows) = &Random(seed(u64::MAX)).draw(all.count, settings.row_share);
         let features = |output: usize, count| {
             Random(seed(output as u64))
                 .draw(count, settings.column_share)
@@ -122,15 +145,15 @@ impl Rows {
         };
         let learned = loss::learned_outputs(loss);
         let derivatives = |output: usize| {
-            let (mut first, mut second) = loss::derivatives(loss, predicted, output, &self.target);
-            for ((first, second), weight) in first.iter_mut().zip(&mut second).zip(&self.weights) {
+            let (mut first, mut second) = loss::derivatives(loss, predicted, output, &all.target);
+            for ((first, second), weight) in first.iter_mut().zip(&mut second).zip(&all.weights) {
                 *first *= weight;
                 *second *= weight;
             }
             (first, second)
         };
         let (mut trees, mut squares) = (Vec::new(), 0.0);
-        match &self.binned {
+        match &all.bins {
             Binned::Own(table) => {
                 let of_output = |output: usize| {
                     let (first, second) = derivatives(output);

@@ -2,8 +2,10 @@
 
 use std::ops::{Add, Sub};
 
+use bonfire_spec::spec::FEW_CATEGORIES;
+
 use super::bins::Bins;
-use super::categories::{CATEGORY_ROWS_MIN, FEW_CATEGORIES};
+use super::categories::{CATEGORY_ROWS_MIN, DEVIATIONS_MIN};
 use super::table::Column;
 
 /// A category's mean gradient is as if it had this many further rows without one.
@@ -97,9 +99,7 @@ impl<'a> Search<'a> {
     pub fn try_column(&mut self, index: usize, column: &Column, histogram: &[Sums]) {
         match &column.bins {
             Bins::Numbers { median_bin, .. } => self.try_numbers(index, *median_bin, histogram),
-            Bins::Categories(_) => {
-                self.try_categories(index, column.has_target_encoding, histogram)
-            }
+            Bins::Categories(_) => self.try_categories(index, column, histogram),
         }
     }
 
@@ -140,10 +140,11 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Tries each of a few categories alone. Then sorts the categories by their mean gradient, and divides that list.
+    /// Tries each category alone, unless there are many and only frequent ones count. Then sorts the categories by their mean gradient,
+    /// and divides that list.
     ///
     /// Source: Fisher 1958, <https://doi.org/10.1080/01621459.1958.10501479>.
-    fn try_categories(&mut self, column: usize, has_target_encoding: bool, histogram: &[Sums]) {
+    fn try_categories(&mut self, index: usize, column: &Column, histogram: &[Sums]) {
         let bins = || histogram[1..].iter().zip(1..=u8::MAX);
         let half = self.all.hessian / 2.0;
         // The mean weight of a row.
@@ -159,27 +160,47 @@ impl<'a> Search<'a> {
             });
             if let Some((count, left)) = self.scan(smaller_half, penalty, weight_min) {
                 let test = Test::Among(list[..count].iter().map(|(_, bin)| *bin).collect());
-                self.best = Some(Split { column, left, test });
+                self.best = Some(Split {
+                    column: index,
+                    left,
+                    test,
+                });
             }
         };
-        if bins().len() <= FEW_CATEGORIES {
-            bins().for_each(|(_, bin)| try_list(&[(0.0, bin)], 0.0, 0.0));
+        let with_rows = || bins().filter(|(sums, _)| sums.hessian > 0.0);
+        let has_small = column.many_categories > 0;
+        if has_small || bins().len() <= FEW_CATEGORIES {
+            // The best of n categories gains up to 2 ln n by chance. Nothing is subtracted for a few.
+            let penalty = 2.0 * libm::log(column.many_categories.max(1) as f64) * noise;
+            with_rows().for_each(|(_, bin)| try_list(&[(0.0, bin)], penalty, 0.0));
         }
-        let frequent = bins().filter(|(sums, _)| sums.hessian >= CATEGORY_ROWS_MIN as f64 * row);
+        let mut try_both_ends = |mut sorted: Vec<(f64, u8)>, penalty: f64, weight_min: f64| {
+            try_list(&sorted, penalty, weight_min);
+            sorted.reverse();
+            try_list(&sorted, penalty, weight_min);
+        };
+        let is_frequent =
+            |bin: u8| histogram[usize::from(bin)].hessian >= CATEGORY_ROWS_MIN as f64 * row;
         let key = |sums: &Sums| {
             (sums.gradient - mean * sums.hessian) / (sums.hessian + SMOOTHING_ROWS * row)
         };
-        let mut sorted: Vec<(f64, u8)> = frequent.map(|(sums, bin)| (key(sums), bin)).collect();
+        let listed = with_rows().filter(|(_, bin)| has_small || is_frequent(*bin));
+        let mut sorted: Vec<(f64, u8)> = listed.map(|(sums, bin)| (key(sums), bin)).collect();
         sorted.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let doubtful = if has_target_encoding {
+        let frequent = Vec::from_iter(sorted.iter().copied().filter(|(_, bin)| is_frequent(*bin)));
+        let doubtful = if column.has_target_encoding {
             0
         } else {
-            sorted.len().saturating_sub(FREE_CATEGORIES)
+            frequent.len().saturating_sub(FREE_CATEGORIES)
         };
         let penalty = CHANCE_GAIN * noise * doubtful as f64;
-        for _ in 0..2 {
-            try_list(&sorted, penalty, SET_ROWS_MIN * row);
-            sorted.reverse();
+        try_both_ends(frequent, penalty, SET_ROWS_MIN * row);
+        if has_small {
+            // Small categories fit any noise, so a set with them must gain clearly more than by chance. That gain has a standard deviation
+            // of about the square root of their number.
+            let count = sorted.len() as f64;
+            let by_chance = CHANCE_GAIN * count + DEVIATIONS_MIN * count.sqrt();
+            try_both_ends(sorted, by_chance * noise, 0.0);
         }
     }
 

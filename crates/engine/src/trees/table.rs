@@ -1,10 +1,11 @@
 //! The training rows of trees, sorted into bins.
 
+use bonfire_spec::spec::FEW_CATEGORIES;
 use rayon::prelude::*;
 
 use super::bins::{self, Bins};
 use super::categories::Categories;
-use super::tree::{Code, Tree};
+use super::tree::{Code, Node, Tree};
 
 /// The bins of this many columns are stored together. Their histograms fit into the first-level cache.
 pub(super) const LANES: usize = 8;
@@ -21,6 +22,7 @@ pub(super) struct Table {
     pub rows: usize,
     /// The number of inputs that have columns.
     pub sources: usize,
+    /// In the order of their features.
     pub columns: Vec<Column>,
     /// Shape `[columns / LANES, rows, LANES]`.
     pub tiles: Vec<Vec<[u8; LANES]>>,
@@ -36,6 +38,8 @@ pub(super) struct Column {
     pub output: Option<usize>,
     /// Whether its source has a target encoding (a code), which shows that its categories differ.
     pub has_target_encoding: bool,
+    /// The number of categories with a bin in all columns of its source, if they are many and may be small. Otherwise 0.
+    pub many_categories: usize,
     pub bins: Bins,
 }
 
@@ -47,6 +51,49 @@ pub(super) struct Features {
     categories: Vec<Option<Categories>>,
     /// Shape `[inputs + codes, rows]`.
     values: Vec<Vec<f32>>,
+}
+
+impl Table {
+    /// Adds a tree to `scores`, which have the shape `[rows, outputs]`. `None` if it was not grown from these bins.
+    pub fn add_tree(&self, tree: &Tree, outputs: usize, scores: &mut [f32]) -> Option<()> {
+        let test = |node: &Node| match node.left {
+            0 => Some((0, [false; 256])),
+            _ => self.test_of(node, tree.categories_of(node)),
+        };
+        let tests: Vec<_> = tree.nodes.iter().map(test).collect::<Option<_>>()?;
+        for (row, scores) in scores.chunks_exact_mut(outputs).enumerate() {
+            let mut index = 0;
+            while tree.nodes[index].left != 0 {
+                let (column, goes_left) = &tests[index];
+                let bin = self.tiles[column / LANES][row][column % LANES];
+                index = tree.nodes[index].left as usize + usize::from(!goes_left[usize::from(bin)]);
+            }
+            scores[tree.output] += tree.nodes[index].value;
+        }
+        Some(())
+    }
+
+    /// The column that a branch asks about, and whether each of its bins goes left. `None` if the branch would divide a bin.
+    fn test_of(&self, node: &Node, categories: &[f32]) -> Option<(usize, [bool; 256])> {
+        let start = |feature: usize| self.columns.partition_point(|one| one.feature < feature);
+        let feature = node.feature as usize;
+        (start(feature)..start(feature + 1)).find_map(|column| {
+            let mut goes_left = [false; 256];
+            match &self.columns[column].bins {
+                Bins::Numbers { thresholds, .. } => {
+                    let last = thresholds.iter().position(|one| *one == node.value)?;
+                    goes_left[..=last].fill(true);
+                    goes_left[0] = node.missing_goes_left;
+                }
+                Bins::Categories(all) => {
+                    for category in categories {
+                        goes_left[1 + all.iter().position(|one| *one as f32 == *category)?] = true;
+                    }
+                }
+            }
+            Some((column, goes_left))
+        })
+    }
 }
 
 impl Features {
@@ -84,20 +131,18 @@ impl Features {
         features
     }
 
-    /// Adds a tree to `scores`, which have the shape `[rows, outputs]`.
-    pub fn add_tree(&self, tree: &Tree, outputs: usize, scores: &mut [f32]) {
-        for (row, scores) in scores.chunks_exact_mut(outputs).enumerate() {
-            scores[tree.output] += tree.leaf(|feature| self.values[feature][row]);
-        }
-    }
-
-    pub fn into_table(self, rows: usize) -> Table {
+    /// - `has_small_categories`: see [`bonfire_spec::spec::TreeMethod::SmallCategories`].
+    pub fn into_table(self, rows: usize, has_small_categories: bool) -> Table {
         let inputs = self.categories.len();
         let of_feature = |(feature, values): (usize, Vec<f32>)| {
-            let found = match self.categories.get(feature) {
-                Some(Some(categories)) => categories.bins(),
-                _ => Vec::from_iter(bins::of_numbers(&values)),
+            let categories = self.categories.get(feature).and_then(Option::as_ref);
+            let found = match categories {
+                Some(categories) => categories.bins(has_small_categories),
+                None => Vec::from_iter(bins::of_numbers(&values)),
             };
+            let binned: usize = found.iter().map(|(bins, _)| bins.count() - 1).sum();
+            let is_many =
+                has_small_categories && categories.is_some_and(|all| all.count() > FEW_CATEGORIES);
             let code = feature.checked_sub(inputs);
             let column = |(bins, of_rows)| {
                 let source = code.map_or(feature, |code| self.codes[code].first_input);
@@ -109,6 +154,7 @@ impl Features {
                         source,
                         output,
                         has_target_encoding,
+                        many_categories: if is_many { binned } else { 0 },
                         bins,
                     },
                     of_rows,

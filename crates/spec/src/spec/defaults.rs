@@ -70,6 +70,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             log_every: 10,
             strategy: None,
             trees_version: None,
+            small_categories: None,
             rows_version: None,
         },
         objective: objective(task),

@@ -98,7 +98,7 @@ pub use suggest::nearest;
 pub use torchrun::Torchrun;
 pub use train::{Codec, DeviceSpec, EngineSpec, LocalUpdates, Period, Precision, TrainSpec};
 pub use tree::{DEPTH_MAX, NODES_MAX, TEXT_BYTES_MAX};
-pub use trees::TreesSpec;
+pub use trees::{FEW_CATEGORIES, TreeMethod, TreesSpec};
 pub use trial_value::TrialValue;
 pub use units::{bytes as parse_bytes, duration as parse_duration_ms};
 pub use values::{parameters_json, value_from_json, value_json};

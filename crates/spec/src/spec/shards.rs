@@ -94,6 +94,9 @@ impl Spec {
         if !is_set("train.rows_version") {
             self.train.rows_version = stored.train.rows_version;
         }
+        if !is_set("train.small_categories") {
+            self.train.small_categories = stored.train.small_categories;
+        }
         self.resources.gpu_in_percent = stored.resources.gpu_in_percent;
         self.train.avoids_small_shards = stored.train.avoids_small_shards;
         if let (Some(old), Some(new)) = (stored.train.strategy, &mut self.train.strategy) {

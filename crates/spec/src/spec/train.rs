@@ -27,6 +27,9 @@ pub struct TrainSpec {
     /// See [`super::Spec::has_own_grower`]. The command that submits the spec sets it; earlier versions did not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trees_version: Option<u32>,
+    /// See [`super::TreeMethod`]. The command that submits the spec sets it if a column has many categories.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub small_categories: Option<bool>,
     /// See [`super::Spec::has_sharded_rows`]. The command that submits the spec sets it for large data; earlier versions did not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows_version: Option<u32>,

@@ -11,6 +11,8 @@ use super::{DeviceSpec, EngineSpec, ModelSpec, Precision, Spec, defaults, field}
 const KIND: &str = "model.kind";
 /// The `train.trees_version` of new sweeps.
 const VERSION: u32 = 2;
+/// Trees can ask for each of this many categories of a column, however small it is.
+pub const FEW_CATEGORIES: usize = 16;
 /// The kinds that one search can compare. They read the same columns.
 const COMPARABLE: [&str; 3] = ["trees", "mlp", "linear"];
 
@@ -42,6 +44,17 @@ impl Default for TreesSpec {
     }
 }
 
+/// How trees sort their rows into bins, and find splits. A stored sweep keeps its method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TreeMethod {
+    /// That of `train.trees_version: 1`.
+    Forust,
+    /// Of more than [`FEW_CATEGORIES`], only frequent ones can be asked for, and only in sets.
+    FrequentCategories,
+    /// Also small ones, and each one alone, if that gains more than by chance.
+    SmallCategories,
+}
+
 impl ModelSpec {
     pub fn is_trees(&self) -> bool {
         matches!(self, ModelSpec::Trees(_))
@@ -53,6 +66,18 @@ impl Spec {
     /// grows them.
     pub fn has_own_grower(&self) -> bool {
         self.train.trees_version == Some(VERSION)
+    }
+
+    pub fn tree_method(&self) -> TreeMethod {
+        match (self.has_own_grower(), self.train.small_categories) {
+            (false, _) => TreeMethod::Forust,
+            (true, Some(true)) => TreeMethod::SmallCategories,
+            (true, _) => TreeMethod::FrequentCategories,
+        }
+    }
+
+    pub fn splits_small_categories(&self) -> bool {
+        self.tree_method() == TreeMethod::SmallCategories
     }
 
     /// Whether workers of version 0.1.0 would prepare other inputs than the spec asks for.

@@ -9,6 +9,7 @@ use super::notices::{drop_unusable, literal};
 use super::prepared::batch_problem;
 use super::rows_version::name_rows_version;
 use super::search::{is_always_searched, search_problems};
+use super::small_categories::name_small_categories;
 use crate::dataset::Column;
 use crate::glob::{self, Patterns};
 use crate::spec::{
@@ -121,6 +122,7 @@ pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
         _ => {}
     }
     name_rows_version(&mut spec, columns, rows);
+    name_small_categories(&mut spec, columns);
     spec
 }
 

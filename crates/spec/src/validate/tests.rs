@@ -1,6 +1,7 @@
 //! Tests specs with suitable and unsuitable datasets.
 #![allow(clippy::unwrap_used)]
 
+mod chosen;
 mod late;
 mod plans;
 mod search;
@@ -103,34 +104,6 @@ fn matching_specs_are_accepted() {
         90,
         &[],
     );
-}
-
-#[test]
-fn only_networks_on_large_data_get_sharded_rows_and_stored_sweeps_keep_theirs() {
-    let text = |kind: &str, more: &str| {
-        format!(
-            "task: classification\nmodel: {{ kind: {kind} }}\ndata: {{ dataset: d, label: class }}\n{more}"
-        )
-    };
-    let completed = |text: &str, rows| complete(&spec_of(text), &columns(), rows);
-    for (kind, more, rows, version) in [
-        ("cnn", "", 10_000, None),
-        ("cnn", "", 11_000, Some(2)),
-        ("cnn", "train: { rows_version: 1 }", 11_000, Some(1)),
-        ("trees", "", 1 << 30, None),
-    ] {
-        let found = completed(&text(kind, more), rows).train.rows_version;
-        assert_eq!(found, version, "{kind} {more} {rows}");
-    }
-    let mut stored = completed(&text("cnn", ""), 11_000);
-    stored.train.rows_version = None;
-    for (more, continues) in [("", true), ("train: { rows_version: 2 }", false)] {
-        let text = text("cnn", more);
-        let whole = format!("kind: sweep\nversion: 1\nname: t\n{text}");
-        let written = spec::SpecText::of(whole.as_bytes(), &[]).unwrap();
-        let found = written.continues(&stored.canonical(), &completed(&text, 11_000));
-        assert_eq!(found.is_some(), continues, "{more}");
-    }
 }
 
 #[test]

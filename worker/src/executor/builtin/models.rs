@@ -19,6 +19,7 @@ use bonfire_engine::{
 };
 
 use super::batches;
+use super::kept_bins::KeptBins;
 use super::model_data::{EvalSplit, ModelData, from_data_error};
 use super::predictions::Predictions;
 use super::train::from_train_error;
@@ -135,14 +136,32 @@ impl Models {
         }
     }
 
-    /// Starts to create the batches of the steps `from..until`, for all virtual shards or those of this worker. Trees read all
-    /// rows at once.
+    /// Gives trees all their rows, after their checkpoint was loaded.
+    ///
+    /// # Errors
+    /// How the attempt ends if that is not possible.
+    pub(super) fn bin_rows(
+        &mut self,
+        trial: &Trial<'_>,
+        kept: &mut KeptBins,
+    ) -> Result<(), AttemptEnd> {
+        let digests: Vec<Digest> = self.models.iter().map(|model| model.data.digest).collect();
+        kept.keep_only(&digests, trial.spec.tree_method());
+        for Model { data, trainer, .. } in &mut self.models {
+            if let AnyTrainer::Rounds(trainer) = trainer {
+                let rows = kept.rows(trial, data, &**trainer)?;
+                trainer.use_rows(rows).map_err(from_train_error)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts to create the batches of the steps `from..until`, for all virtual shards or those of this worker. Trees need none.
     ///
     /// # Errors
     /// How the attempt ends if that is not possible.
     pub(super) fn load(
         &mut self,
-        trial: &Trial<'_>,
         from: u64,
         until: u64,
         training_group: Option<&TrainingGroup>,
@@ -152,15 +171,7 @@ impl Models {
             training_group.map_or_else(|| (0..shards).collect(), TrainingGroup::own_shards);
         self.own_shards = shards.len();
         for model in &mut self.models {
-            if let AnyTrainer::Rounds(trainer) = &mut model.trainer {
-                let (data, mut downloaded) = (&model.data, Ok(()));
-                let batches = data.read(trial, EvalSplit::Train, 0..data.rows(EvalSplit::Train))?;
-                let mut batches =
-                    batches.map_while(|batch| batch.map_err(|end| downloaded = Err(end)).ok());
-                let read = trainer.read_rows(&data.manifest.encodings, &mut batches);
-                drop(batches);
-                downloaded?;
-                read.map_err(from_train_error)?;
+            if let AnyTrainer::Rounds(_) = model.trainer {
                 continue;
             }
             let (from, until) = (model.own_step(from, steps), model.own_step(until, steps));

@@ -17,6 +17,7 @@ use bonfire_engine::{StepReport, TrainError};
 
 use super::epoch_totals::EpochTotals;
 use super::hold::wait_while_held;
+use super::kept_bins::KeptBins;
 use super::model_data::EvalSplit;
 use super::models::Models;
 use super::training_group::TrainingGroup;
@@ -31,11 +32,11 @@ use objective::explain_missing;
 const TRAIN_LOSS: &str = "train.loss";
 
 /// Trains from the checkpoint or the start to `order.target_epoch` epochs.
-pub fn run(trial: Trial<'_>, numerics: &str) -> AttemptEnd {
+pub fn run(trial: Trial<'_>, numerics: &str, bins: &mut KeptBins) -> AttemptEnd {
     match Training::start(trial, numerics.to_owned()) {
         Ok(mut training) => {
             training.log_start();
-            let end = training.run();
+            let end = training.run(bins);
             // A checkpoint that is being written belongs to this attempt, so it is reported before the end.
             let written = training.finish_writing();
             let end = match (end, written) {
@@ -203,7 +204,7 @@ impl<'a> Training<'a> {
         Ok(())
     }
 
-    fn run(&mut self) -> Result<AttemptEnd, AttemptEnd> {
+    fn run(&mut self, bins: &mut KeptBins) -> Result<AttemptEnd, AttemptEnd> {
         self.trial.report_started(self.step);
         self.trial.outbox.flush();
         let until = self
@@ -212,6 +213,7 @@ impl<'a> Training<'a> {
             .order
             .target_epoch
             .saturating_mul(self.steps_per_epoch);
+        self.models.bin_rows(&self.trial, bins)?;
         match &self.trial.begin.member {
             Some(member) => {
                 self.training_group = Some(TrainingGroup::new(&self.trial, member)?);
@@ -310,7 +312,7 @@ impl<'a> Training<'a> {
     /// Starts to create batches from the current step on.
     fn load(&mut self, until: u64) -> Result<(), AttemptEnd> {
         self.models
-            .load(&self.trial, self.step, until, self.training_group.as_ref())
+            .load(self.step, until, self.training_group.as_ref())
     }
 
     fn report_step(&mut self, at: Position, step_report: &StepReport) {

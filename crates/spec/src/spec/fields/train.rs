@@ -186,8 +186,14 @@ pub(in super::super) const TRAIN: &[Field] = &[
     Field::new(
         "train.trees_version",
         FieldType::int(1, 2),
-        "how trees read columns and grow. New sweeps get 2; those of bonfire 0.1.0 continue with 1",
+        "how trees read columns and grow. New sweeps get 2; with 1, trees get the inputs of a network, and split only at thresholds",
         accessors!(train.trees_version),
+    ),
+    Field::new(
+        "train.small_categories",
+        FieldType::Bool,
+        "whether trees learn small categories of a column that has more than 16; new sweeps with such a column get true",
+        accessors!(train.small_categories),
     ),
     Field::new(
         "train.rows_version",

@@ -1,0 +1,65 @@
+//! The binned rows of an executor's last trial of trees, which its next trial can use instead of reading and sorting the rows again.
+
+use std::sync::Arc;
+
+use bonfire_domain::Digest;
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::spec::TreeMethod;
+use bonfire_engine::{BinnedRows, RoundTrainer};
+
+use super::model_data::{EvalSplit, ModelData};
+use super::train::from_train_error;
+use crate::executor::trial::Trial;
+
+/// It only has the rows of one trial: one entry, or one for each fold.
+#[derive(Default)]
+pub struct KeptBins {
+    /// The key is all that decides the bins: the digest of the prepared rows, and the method.
+    entries: Vec<((Digest, TreeMethod), Arc<BinnedRows>)>,
+}
+
+impl KeptBins {
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub fn clear(&mut self) {
+        self.entries.clear();
+    }
+
+    /// Frees the rows that a trial cannot use. This comes before it reads its own, so that both are never in memory together.
+    ///
+    /// - `digests`: those of its prepared rows.
+    pub(super) fn keep_only(&mut self, digests: &[Digest], method: TreeMethod) {
+        self.entries
+            .retain(|(key, _)| digests.contains(&key.0) && key.1 == method);
+    }
+
+    /// The binned training rows of a model. They are read unless they were kept.
+    ///
+    /// # Errors
+    /// How the attempt ends if that is not possible.
+    pub(super) fn rows(
+        &mut self,
+        trial: &Trial<'_>,
+        data: &ModelData,
+        trainer: &dyn RoundTrainer,
+    ) -> Result<Arc<BinnedRows>, AttemptEnd> {
+        let key = (data.digest, trial.spec.tree_method());
+        if let Some((_, rows)) = self.entries.iter().find(|(other, _)| *other == key) {
+            return Ok(Arc::clone(rows));
+        }
+        let (count, mut downloaded) = (data.rows(EvalSplit::Train), Ok(()));
+        eprintln!("sorting {count} rows into bins");
+        let batches = data.read(trial, EvalSplit::Train, 0..count)?;
+        let mut batches =
+            batches.map_while(|batch| batch.map_err(|end| downloaded = Err(end)).ok());
+        let rows = trainer.bin_rows(&data.manifest.encodings, &mut batches);
+        drop(batches);
+        // After an interruption, these are only some of the rows.
+        downloaded?;
+        let rows = Arc::new(rows.map_err(from_train_error)?);
+        self.entries.push((key, Arc::clone(&rows)));
+        Ok(rows)
+    }
+}
