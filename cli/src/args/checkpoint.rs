@@ -61,7 +61,7 @@ pub struct ExportWeights {
     /// Output file, such as model.safetensors. The inputs and outputs are described in model.json, which a later export to model.onnx
     /// replaces. For a checkpoint of your own program: a new file or folder
     pub file: PathBuf,
-    /// Format of the file
+    /// Format for a built-in model; a program's checkpoint is written as it was saved
     #[arg(long, value_enum, default_value_t)]
     pub format: WeightsFormat,
     /// For a checkpoint of your own program: write a folder that also has the files of the further patterns of checkpoint.files
