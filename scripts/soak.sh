@@ -64,7 +64,7 @@ case "$name" in
 gpu | cuda | gpu-steps)
   . scripts/gpu-build.sh
   pytest=(scripts/python.sh -m pytest --quiet)
-  [ "$name" != cuda ] || exec "${pytest[@]}" tests/gpu/test_{cuda,shapes}.py "$@"
+  [ "$name" != cuda ] || exec "${pytest[@]}" tests/gpu/test_{cuda,shapes,memory,kept_kernels}.py "$@"
   [ "$name" != gpu-steps ] || long=(--skip gradients_in_f16 --skip convolutions_of_all_shapes --skip long_sums)
   cargo test "${gpu_build[@]}" --test gpu -- ${long[@]+"${long[@]}"}
   [ "$name" != gpu ] || exec "${pytest[@]}" tests/gpu/test_vulkan.py tests/gpu/test_feed.py "$@"

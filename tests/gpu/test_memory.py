@@ -1,0 +1,69 @@
+"""The GPU memory that `validate` estimates for pretrained networks, beside what a trial allocates from the stand-in."""
+
+import json
+import re
+import subprocess
+from itertools import accumulate
+
+import pytest
+from hold import Hold
+from tiny_networks import write_bert, write_pictures, write_resnet
+from waiting import wait_until
+
+from machine import Machine, build_stand_ins
+
+GIB = 1 << 30
+# What the estimate counts for the driver's context, which the stand-in does not have.
+CONTEXT = GIB / 2
+
+
+def write_spec(folder, family, batch):
+    """ResNet-50, or BERT-base with texts that fill its 512 tokens. Both have only zeros."""
+    data = {"dataset": "./rows", "label": "label", "batch": batch}
+    if family == "resnet":
+        write_resnet(folder / "network", bottleneck=True, full_size=True)
+        write_pictures(folder / "rows", 5 * batch)
+    else:
+        write_bert(folder / "network", full_size=True)
+        lines = (f"{'sky ' * (512 + row)},class{row % 2}" for row in range(5 * batch))
+        (folder / "rows.csv").write_text("\n".join(["text,label", *lines]))
+        data |= {"dataset": "./rows.csv", "text": {"column": "text", "context": 512}}
+    spec = {"kind": "sweep", "version": 1, "name": family, "task": "classification", "data": data}
+    spec |= {"model": {"kind": "pretrained", "name": "./network", "train": "all"}, "resources": {"gpu": 1}}
+    (folder / "spec.yaml").write_text(json.dumps(spec))
+
+
+def allocated(machine, settings, step):
+    """The most bytes that a trial has up to this step."""
+    hold = Hold(machine.folder)
+    hold.at(step)
+    command = [machine.binary, "run", "spec.yaml", *settings]
+    with subprocess.Popen(command, cwd=machine.folder, env=machine.variables | hold.variables) as process:
+        try:
+            wait_until(hold.is_reached, 1800, process=process)
+            calls = machine.take_calls()[-1].calls
+        finally:
+            process.kill()
+    signs = {"allocate": 1, "free": -1}
+    return max(accumulate(signs[call[0]] * int(call[1]) for call in calls if call[0] in signs))
+
+
+@pytest.mark.parametrize(
+    ("family", "batch", "precision", "part"),
+    [
+        ("bert", 64, "f32", "all"),
+        ("bert", 8, "bf16", "all"),
+        ("bert", 8, "f32", "head"),
+        ("resnet", 64, "bf16", "all"),
+    ],
+)
+def test_the_estimate_is_near_the_allocations(tmp_path, family, batch, precision, part):
+    machine = Machine(build_stand_ins(tmp_path), tmp_path, "80", STAND_IN_MIB="81920")
+    write_spec(tmp_path, family, batch)
+    settings = [f"--set=train.precision={precision}", f"--set=model.train={part}"]
+    notes = machine.run("validate", "spec.yaml", *settings).stderr
+    estimate = float(re.search(r"about (\S+) GiB of memory on each GPU", notes)[1]) * GIB
+    found = CONTEXT + allocated(machine, settings, 3 if part == "all" else 1)
+    print(f"estimated {estimate / GIB:.1f} GiB, allocated {found / GIB:.1f} GiB")
+    # Admission warns if the estimate plus 20 % does not fit.
+    assert found / 1.2 < estimate < found * 1.3
