@@ -65,7 +65,7 @@ gpu | cuda | gpu-steps)
   . scripts/gpu-build.sh
   pytest=(scripts/python.sh -m pytest --quiet)
   [ "$name" != cuda ] || exec "${pytest[@]}" tests/gpu/test_{cuda,shapes,memory,kept_kernels}.py "$@"
-  [ "$name" != gpu-steps ] || long=(--skip gradients_in_f16 --skip convolutions_of_all_shapes --skip long_sums)
+  [ "$name" != gpu-steps ] || long=(--skip gradients_in_f16 --skip convolutions_of_all_shapes --skip long_sums --skip tall_products)
   cargo test "${gpu_build[@]}" --test gpu -- ${long[@]+"${long[@]}"}
   [ "$name" != gpu ] || exec "${pytest[@]}" tests/gpu/test_vulkan.py tests/gpu/test_feed.py "$@"
   cargo clippy "${gpu_build[@]}" --all-targets -- -D warnings

@@ -10,9 +10,13 @@ use autocast::check_gradients;
 use bonfire_collective::Tree;
 use bonfire_engine::step::{add_shards, train_step};
 use bonfire_engine::{GradientTrainer, values_read};
-use bonfire_spec::spec::{Codec, DeviceSpec, LocalUpdates, ModelSpec, OptimizerKind, Precision};
+use bonfire_spec::dataset::InputShape;
+use bonfire_spec::spec::{
+    Activation, Codec, DeviceSpec, LocalUpdates, ModelSpec, Norm, OptimizerKind, Precision,
+};
 use support::{
-    Toy, check_similar, every_model, gradients, lock_training, mlp, saved, without_dropout,
+    Toy, check_similar, classes, every_model, gradients, lock_training, mlp, saved, toy,
+    without_dropout,
 };
 
 fn on_gpu(toy: &Toy) -> Box<dyn GradientTrainer> {
@@ -54,6 +58,58 @@ fn training_results_are_similar_to_those_on_the_cpu() {
 fn gradients_in_f16_have_at_most_twice_the_error_of_pytorchs_autocast() {
     let _lock = lock_training();
     check_gradients(DeviceSpec::Gpu(None), &[Precision::F16]);
+}
+
+/// With more than 32 columns, tall products in 16 bits are divided into batches, and tall gradients of weights are transposed.
+#[test]
+fn tall_products_in_f16_equal_those_on_the_cpu_and_resume_exactly() {
+    let _lock = lock_training();
+    let (activation, dropout, norm) = (Activation::Tanh, 0.0, Norm::None);
+    let mlp = ModelSpec::Mlp {
+        hidden: vec![40, 36],
+        activation,
+        dropout,
+        norm,
+    };
+    let cnn = ModelSpec::Cnn {
+        channels: vec![40, 48],
+        kernel: 3,
+        hidden: 4,
+        activation,
+        dropout,
+        norm,
+    };
+    let transformer = ModelSpec::Transformer {
+        layers: 1,
+        heads: 2,
+        width: 40,
+        dropout,
+    };
+    let norm_of = |values: &mut dyn Iterator<Item = f32>| values.map(|x| x * x).sum::<f32>().sqrt();
+    for (model, input, rows) in [
+        (mlp, InputShape::Features(163), 2_304),
+        (cnn, InputShape::Image([3, 14, 14]), 8),
+        (transformer, InputShape::Bytes { context: 24 }, 16),
+    ] {
+        let mut toy = toy(model, input, classes(3), rows).keeping_gradients();
+        let batch = toy.batch(0, 0, 1);
+        let cpu = gradients(&mut *toy.build(), &batch);
+        toy.spec.train.precision = Precision::F16;
+        let [mut whole, mut resumed] = [on_gpu(&toy), on_gpu(&toy)];
+        let gpu = gradients(&mut *whole, &batch);
+        assert!(cpu.len() >= 6);
+        let rounding = 1e-4 * norm_of(&mut cpu.values().flatten().copied());
+        for (path, expected) in &cpu {
+            let size = norm_of(&mut expected.iter().copied());
+            let error = norm_of(&mut expected.iter().zip(&gpu[path]).map(|(a, b)| a - b));
+            // Rounding changes which value some windows of a pooling layer take.
+            assert!(error < 0.1 * size + rounding, "{path}: {error} of {size}");
+        }
+        resumed.load(&saved(&mut *whole)).unwrap();
+        toy.train(&mut *whole, 1..2, 1);
+        toy.train(&mut *resumed, 1..2, 1);
+        assert!(saved(&mut *resumed) == saved(&mut *whole), "{toy:?}");
+    }
 }
 
 #[test]
