@@ -14,7 +14,7 @@ from machine import Machine, build_stand_ins
 
 GIB = 1 << 30
 # What the estimate counts for the driver's context, which the stand-in does not have.
-CONTEXT = GIB / 2
+CONTEXT = GIB // 2
 
 
 def write_spec(folder, family, batch):
@@ -34,18 +34,19 @@ def write_spec(folder, family, batch):
 
 
 def allocated(machine, settings, step):
-    """The most bytes that a trial has up to this step."""
+    """The most bytes that a process of a trial has up to this step."""
     hold = Hold(machine.folder)
     hold.at(step)
-    command = [machine.binary, "run", "spec.yaml", *settings]
+    command = [machine.binary, "run", "spec.yaml", "--quiet", *settings]
     with subprocess.Popen(command, cwd=machine.folder, env=machine.variables | hold.variables) as process:
         try:
             wait_until(hold.is_reached, 1800, process=process)
-            calls = machine.take_calls()[-1].calls
+            processes = machine.take_calls()
         finally:
             process.kill()
     signs = {"allocate": 1, "free": -1}
-    return max(accumulate(signs[call[0]] * int(call[1]) for call in calls if call[0] in signs))
+    changes = ([signs[call[0]] * int(call[1]) for call in one.calls if call[0] in signs] for one in processes)
+    return max(max(accumulate(of_one), default=0) for of_one in changes)
 
 
 @pytest.mark.parametrize(
@@ -57,13 +58,16 @@ def allocated(machine, settings, step):
         ("resnet", 64, "bf16", "all"),
     ],
 )
-def test_the_estimate_is_near_the_allocations(tmp_path, family, batch, precision, part):
-    machine = Machine(build_stand_ins(tmp_path), tmp_path, "80", STAND_IN_MIB="81920")
+def test_a_trial_fits_and_fills_the_smallest_gpu_that_gets_no_warning(tmp_path, capsys, family, batch, precision, part):
+    """On a larger GPU, the allocator would also keep pages that it no longer needs."""
+    machine = Machine(build_stand_ins(tmp_path), tmp_path, "80")
     write_spec(tmp_path, family, batch)
     settings = [f"--set=train.precision={precision}", f"--set=model.train={part}"]
     notes = machine.run("validate", "spec.yaml", *settings).stderr
     estimate = float(re.search(r"about (\S+) GiB of memory on each GPU", notes)[1]) * GIB
+    machine.variables["STAND_IN_MIB"] = str(int(1.2 * estimate) >> 20)
+    machine.variables["STAND_IN_USED_MIB"] = str(CONTEXT >> 20)
     found = CONTEXT + allocated(machine, settings, 3 if part == "all" else 1)
-    print(f"estimated {estimate / GIB:.1f} GiB, allocated {found / GIB:.1f} GiB")
-    # Admission warns if the estimate plus 20 % does not fit.
-    assert found / 1.2 < estimate < found * 1.3
+    with capsys.disabled():
+        print(f"\n{family}, {batch} rows, {precision}, {part}: {estimate / GIB:.1f} GiB for {found / GIB:.1f} GiB")
+    assert estimate < 1.3 * found

@@ -19,8 +19,6 @@ const OUTPUT_COPIES: f64 = 4.0;
 const GPU_PROCESS_BYTES: f64 = 768.0 * 1_048_576.0;
 /// Number of tensors of the largest size that a layer has at once while it computes.
 const WORKING_TENSORS: f64 = 4.0;
-/// A GPU's allocator takes this many times the bytes of the tensors.
-const GPU_ALLOCATOR_FACTOR: f64 = 1.1;
 /// A coordinator accepts checkpoints up to this size.
 const CHECKPOINT_GIB_MAX: f64 = 2_048.0;
 
@@ -90,7 +88,7 @@ fn estimate(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Memory> {
     })
 }
 
-/// `None` on the CPU, and before the network's files are read.
+/// `None` on the CPU, and before the network's files are read. `tests/gpu/test_memory.py` compares the result with a trial's allocations.
 fn estimate_pretrained(spec: &Spec, outputs: u64) -> Option<Memory> {
     let network = spec.model.network().filter(|_| spec.resources.gpu > 0.0)?;
     let (data, is_head) = (spec.data.as_ref()?, spec.model.is_head());
@@ -120,7 +118,7 @@ fn estimate_pretrained(spec: &Spec, outputs: u64) -> Option<Memory> {
     let tensors = copies * parameters * VALUE_BYTES + of_pass;
     Some(Memory {
         bytes_min: (copies_min * parameters * VALUE_BYTES) as u64,
-        bytes_expected: (GPU_PROCESS_BYTES + GPU_ALLOCATOR_FACTOR * tensors) as u64,
+        bytes_expected: (GPU_PROCESS_BYTES + tensors) as u64,
         parameters: parameters as u64,
     })
 }
