@@ -7,3 +7,5 @@ cargo build "${gpu_build[@]}" --bin bonfire >&2
 export BONFIRE_BIN="$CARGO_TARGET_DIR/gpu/bonfire"
 # scripts/python.sh then uses an environment with NVIDIA's compiler.
 export BONFIRE_PYTHON=tests/gpu
+# Mesa's software driver takes most of its time to compile kernels. By default, each test's worker would have a cache of its own.
+export MESA_SHADER_CACHE_DIR="$CARGO_TARGET_DIR/gpu/mesa"
