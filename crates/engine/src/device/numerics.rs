@@ -62,6 +62,7 @@ fn name_in(cpuinfo: &str) -> Option<String> {
 }
 
 /// Whether the kernels multiply bf16 with instructions for it on this processor.
+#[cfg(any(target_arch = "x86_64", test))]
 pub(crate) fn cpu_has_bf16() -> bool {
     #[cfg(target_arch = "x86_64")]
     return pulp::x86::V4::is_available() && std::is_x86_feature_detected!("avx512bf16");
