@@ -75,7 +75,7 @@ const KNOWN: &[Ability] = &[
         lack: "load a compressed image file: upgrade them, or unpack it",
     },
     Ability {
-        name: "small-categories",
+        name: SMALL_CATEGORIES,
         is_needed: Spec::splits_small_categories,
         lack: "grow trees with train.small_categories: upgrade them, or set it to false",
     },
@@ -93,6 +93,9 @@ pub const RAISED_LIMITS: &str = "raised-limits";
 
 /// It asks for the manifest of prepared rows again for each sweep, and so notices that `gc` has deleted them.
 pub const FRESH_MANIFESTS: &str = "fresh-manifests";
+
+/// It grows trees with `train.small_categories`.
+pub const SMALL_CATEGORIES: &str = "small-categories";
 
 /// Released workers take such a name for that of an image in a registry, unless it begins like a path.
 fn has_compressed_image(program: &Program) -> bool {

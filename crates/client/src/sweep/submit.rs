@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use bonfire_domain::ability;
 use bonfire_domain::admit::{Admitted, Data, Notices, Stage, Workers, admit, own_warnings};
 use bonfire_domain::dataset::{Column, DatasetManifest, parse_version};
 use bonfire_domain::origin::Origin;
@@ -117,7 +118,7 @@ pub async fn prepare(
     let data = Data::of(&manifest, valid_manifest.as_ref());
     let workers = workers(client, &spec, own_class).await?;
     let mut admitted = admit_file(file, &spec, Some(data), &workers)?;
-    fit_chosen_settings(&client.fleet, &mut admitted).await?;
+    fit_chosen_settings(&client.fleet, &spec, &mut admitted).await?;
     // If the rows are damaged, the trials say so, with the remedy.
     let found = findings::of_dataset(client, &spec, &manifest, valid_manifest.as_ref()).await;
     let mut findings = found.unwrap_or_else(|failure| {
@@ -200,8 +201,12 @@ async fn fit_gpus(client: &Client, spec: &mut Spec) -> Result<(), Error> {
     Ok(())
 }
 
-/// Takes back the settings that admission has chosen, if the coordinator is too old for them.
-async fn fit_chosen_settings(fleet: &Fleet, admitted: &mut Admitted) -> Result<(), Error> {
+/// Takes back the settings that admission has chosen, if the fleet is too old for them.
+async fn fit_chosen_settings(
+    fleet: &Fleet,
+    written: &Spec,
+    admitted: &mut Admitted,
+) -> Result<(), Error> {
     let spec = &mut admitted.spec;
     if !spec.has_sharded_rows() && !spec.splits_small_categories() {
         return Ok(());
@@ -214,11 +219,19 @@ async fn fit_chosen_settings(fleet: &Fleet, admitted: &mut Admitted) -> Result<(
                     sorted by class trains badly: upgrade it";
         admitted.notices.notes.push(note.to_owned());
     }
-    if spec.splits_small_categories() && lacks(settings::SMALL_CATEGORIES) {
+    // If the user has written it, an older coordinator was refused before, and the trials wait for workers that are new enough.
+    if spec.splits_small_categories() && written.train.small_categories.is_none() {
+        let is_older = |lacks: &[String]| lacks.iter().any(|one| one == ability::SMALL_CATEGORIES);
+        let older = match fleet.workers.iter().find(|worker| is_older(&worker.lacks)) {
+            _ if lacks(settings::SMALL_CATEGORIES) => "the coordinator".to_owned(),
+            Some(worker) => format!("worker {}", worker.worker),
+            None => return Ok(()),
+        };
         spec.train.small_categories = None;
-        let note = "the coordinator is an older version of bonfire, so trees learn little about the small categories of a column \
-                    that has more than 16: upgrade it";
-        admitted.notices.notes.push(note.to_owned());
+        admitted.notices.notes.push(format!(
+            "{older} is an older version of bonfire, so trees learn little about the small categories of a column that has more \
+             than 16: upgrade it"
+        ));
     }
     Ok(())
 }

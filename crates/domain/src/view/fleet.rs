@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::holds::unsaved;
 use super::{HoldDocument, PoolDocument, UnsavedDocument, time_text};
+use crate::ability::Abilities;
 use crate::cluster::{Cluster, WorkerState};
 use crate::hold::{Closure, Hold, HoldKind};
 use crate::id::WorkerId;
@@ -39,6 +40,9 @@ pub struct WorkerDocument {
     /// What a drain would lose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<UnsavedDocument>,
+    /// The names of the coordinator's [`Abilities`] that it has not named in its greeting, because it is older.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lacks: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -103,11 +107,15 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
         });
         let mut running: Vec<String> = running.collect();
         running.dedup(); // an attempt may have several members here
+        let abilities = contact.and_then(|contact| contact.abilities);
+        let is_lacking = |name: &&str| abilities.is_some_and(|own| !own.has(name));
+        let lacks = Abilities::ALL.names().filter(is_lacking);
         WorkerDocument {
             used: crate::placement::used_slots(cluster, w) as u32,
             running,
             set_aside: Vec::from_iter(holds.iter().map(|hold| HoldDocument::of(cluster, hold))),
             unsaved: unsaved(cluster, w),
+            lacks: lacks.map(str::to_owned).collect(),
             gpus: status.map(|status| status.gpus.clone()).unwrap_or_default(),
             ..idle_worker(&w.info, state, reason)
         }
@@ -178,5 +186,6 @@ fn idle_worker(info: &WorkerInfo, state: &str, reason: Option<String>) -> Worker
         lost: None,
         set_aside: Vec::new(),
         unsaved: Vec::new(),
+        lacks: Vec::new(),
     }
 }
