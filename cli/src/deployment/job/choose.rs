@@ -47,7 +47,10 @@ pub(super) async fn choose(
     }
     let given_up = spec.data.iter().flat_map(|data| data.drop.clone());
     let given_up: Vec<String> = given_up.collect();
+    let small_categories = spec.train.small_categories;
     let mut spec = complete(&spec, &all.columns, all.rows);
+    // That was chosen with the deployment, for the workers of the fleet.
+    spec.train.small_categories = small_categories;
     if let Some(data) = spec.data.as_mut().filter(|_| !is_program) {
         keep_columns_of(served, data, &given_up, &newest, &all)?;
         // A column that is not used may be gone.
