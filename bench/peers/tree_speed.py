@@ -1,7 +1,7 @@
 """A2: the time of `bonfire run` for one model of trees, beside a Python program with LightGBM and equal settings.
 
 Both start, read a Parquet file, train on 80 % of its rows with all cores, evaluate on the others, and save the model.
-A3 (--sweep): the same for a grid of twenty models, one after the other. The peer is Optuna with LightGBM, which makes its bins once.
+A3 (--sweep): the same for a grid of twenty models, beside Optuna with LightGBM, which makes its bins once.
 Prints one JSON object for each table, with the fields of bench/src/row.rs.
 """
 

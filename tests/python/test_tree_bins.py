@@ -1,12 +1,24 @@
-"""Trees on columns with many small categories, and trials that share their bins."""
+"""Trees on columns with many small categories, and trials that share their bins.
+
+BONFIRE_RELEASED may name a released binary, beside which they must work.
+"""
+
+import json
+import os
+import re
+import subprocess
 
 import numpy as np
 import pandas as pd
 import pytest
 
+from coordinators import coordinators
 from fleet import fleet
 from judges import boosting
 from judges.kinds import Case
+from waiting import wait_until
+
+RELEASED = os.environ.get("BONFIRE_RELEASED")
 
 
 @pytest.fixture(scope="module")
@@ -17,7 +29,9 @@ def server(tmp_path_factory):
 
 @pytest.fixture
 def case(server, tmp_path):
-    return Case("trees", "regression", 0, tmp_path, server)
+    case = Case("trees", "regression", 0, tmp_path, server)
+    case.spec["model"] = {"kind": "trees"}
+    return case
 
 
 def products(count, rows_each, effect):
@@ -38,10 +52,13 @@ def error(case, rows, training_rows, **settings):
     return np.sqrt(np.mean((predicted - rows.label[training_rows:].to_numpy()) ** 2))
 
 
-@pytest.mark.parametrize("count", [16, 17, 300])
-def test_small_categories_are_learned_nearly_up_to_the_noise(case, count):
+def test_many_small_categories_are_learned_as_well_as_sixteen(case):
+    few, *many = (
+        error(case, products(count, 30, effect=10), 7 * count, model__depth=2, train__epochs=400)
+        for count in (16, 17, 300)
+    )
     # Without the products, it would be 10.
-    assert error(case, products(count, 30, effect=10), 7 * count, model__depth=2, train__epochs=400) < 2
+    assert max(many) <= min(few, 2)
 
 
 @pytest.mark.parametrize("count", [17, 600])
@@ -52,11 +69,11 @@ def test_small_categories_without_an_effect_do_no_harm(case, count):
 
 
 def test_trials_share_only_bins_that_they_would_make_themselves(case):
-    rows = products(40, 12, effect=10)
+    rows = products(40, 12, effect=100)
     rows["weight"] = np.where(np.arange(len(rows)) % 5 == 0, np.nan, rows.label % 7)
     case.spec["data"] = {"dataset": case.write("rows", rows), "label": "label"}
     case.spec["train"] = {"epochs": 8}
-    case.spec["model"]["row_share"] = 0.8
+    case.spec["model"] |= {"depth": 6, "row_share": 0.8}
 
     def weights(trial):
         name = trial.replace("/", "-") + ".safetensors"
@@ -76,7 +93,7 @@ def test_trials_share_only_bins_that_they_would_make_themselves(case):
     assert [sortings(trial["trial"]) for trial in sweep["trials"]] == [0, 0]
     # A trial that continues from a checkpoint gets its scores from the bins.
     (deep,) = (trial["trial"] for trial in sweep["trials"] if trial["parameters"]["model.depth"] == 6)
-    case.text("trial", "resume", deep, "--set", "train.epochs=8")
+    case.text("trial", "resume", deep, "--epochs", "8")
     case.text("sweep", "watch", sweep["sweep"])
     assert (first[0], sortings(deep), weights(deep)) == (1, 0, first[1])
 
@@ -85,3 +102,34 @@ def test_trials_share_only_bins_that_they_would_make_themselves(case):
         assert count == 1 and trees != first[1], other
         # The first bins were freed meanwhile.
         assert train() == first, other
+
+
+@pytest.mark.parametrize("older", ["worker", "coordinator"])
+def test_a_spec_runs_on_a_fleet_with_released_parts(tmp_path, monkeypatch, older):
+    products(40, 12, effect=10).to_csv(tmp_path / "rows.csv", index=False)
+    spec = {"kind": "sweep", "version": 1, "name": "a", "task": "regression", "model": {"kind": "trees"}}
+    spec |= {"data": {"dataset": "rows.csv", "label": "label"}, "train": {"epochs": 3}}
+    (tmp_path / "a.yaml").write_text(json.dumps(spec))
+    with monkeypatch.context() as patched:
+        if older == "coordinator":
+            patched.setattr("coordinators.BONFIRE", RELEASED)
+        with coordinators(tmp_path, count=1) as one:
+            patched.setattr("coordinators.BONFIRE", RELEASED)
+            one.worker("old")
+            patched.undo()
+
+            def states():
+                return [worker["state"] for worker in json.loads(one.run("fleet", "status", "-o", "json"))["workers"]]
+
+            wait_until(lambda: states() == ["ready"])
+            run = one.command("run", str(tmp_path / "a.yaml"))
+            done = subprocess.run(run, capture_output=True, text=True, timeout=120)
+            assert done.returncode == 0, done.stderr
+            assert re.search(f"{older}.* is an older version of bonfire, so trees learn little", done.stderr)
+            if older == "coordinator":
+                done = subprocess.run([*run, "--set=train.small_categories=true"], capture_output=True, text=True)
+                assert done.returncode == 2 and "would ignore train.small_categories" in done.stderr
+
+
+if not RELEASED:
+    del test_a_spec_runs_on_a_fleet_with_released_parts

@@ -219,21 +219,22 @@ async fn fit_chosen_settings(
                     sorted by class trains badly: upgrade it";
         admitted.notices.notes.push(note.to_owned());
     }
-    // If the user has written it, an older coordinator was refused before, and the trials wait for workers that are new enough.
-    if spec.splits_small_categories() && written.train.small_categories.is_none() {
-        let is_older = |lacks: &[String]| lacks.iter().any(|one| one == ability::SMALL_CATEGORIES);
-        let older = match fleet.workers.iter().find(|worker| is_older(&worker.lacks)) {
-            _ if lacks(settings::SMALL_CATEGORIES) => "the coordinator".to_owned(),
-            Some(worker) => format!("worker {}", worker.worker),
-            None => return Ok(()),
-        };
+    let is_older = |lacks: &[String]| lacks.iter().any(|one| one == ability::SMALL_CATEGORIES);
+    let older = match fleet.workers.iter().find(|worker| is_older(&worker.lacks)) {
+        _ if lacks(settings::SMALL_CATEGORIES) => Some("the coordinator".to_owned()),
+        worker => worker.map(|worker| format!("worker {}", worker.worker)),
+    };
+    // If the user has written it, the trials wait for workers that are new enough.
+    let is_chosen = spec.splits_small_categories() && written.train.small_categories.is_none();
+    if let Some(older) = older.filter(|_| is_chosen) {
         spec.train.small_categories = None;
         admitted.notices.notes.push(format!(
             "{older} is an older version of bonfire, so trees learn little about the small categories of a column that has more \
              than 16: upgrade it"
         ));
     }
-    Ok(())
+    // Only the completed spec shows whether a written `train.small_categories` has an effect.
+    settings::check(spec, "the coordinator", &fleet.settings).map_err(Error::invalid)
 }
 
 /// The workers of the fleet.
