@@ -77,7 +77,7 @@ def table(task, seed):
         days = pd.Timestamp("1999-06-01") + pd.to_timedelta(np.arange(count) * 3, unit="D")
         # Dates such as 20240131, of which a few do not exist. The label rises with them, and has seasons.
         columns["day"] = np.where(np.arange(count) % 50 == 49, 20010230, days.strftime("%Y%m%d").astype(int))
-        signal = signal + np.arange(count) / count + np.cos(days.dayofyear.to_numpy() / 58)
+        signal = signal + np.arange(count) / count + np.cos(days.day_of_year.to_numpy() / 58)
     rows = labelled(pd.DataFrame(columns), signal, task, seed)
     if seed % 3 == 2:
         rows.training = rows.training.sort_values("label", ignore_index=True)

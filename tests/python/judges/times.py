@@ -19,6 +19,7 @@ class Sales:
     old: pd.DataFrame
     new: pd.DataFrame
     form: str
+    has_trend: bool
 
     def written(self, rows: pd.DataFrame) -> pd.DataFrame:
         """The rows as they are in a file."""
@@ -44,23 +45,25 @@ def sales(seed: int) -> Sales:
     time = days + pd.to_timedelta(rng.integers(0, 24, count) * (form == "offsets"), unit="h")
     shop, price = rng.integers(0, 4, count), rng.random(count).round(2)
     trend = rng.choice([-60, 60]) * np.linspace(0, 1, count) * (years > 1)
-    seasons = 20 * np.cos(2 * np.pi * time.dayofyear / 365) + 15 * (time.day_of_week > 4) + 10 * (time.hour > 11)
+    seasons = 20 * np.cos(2 * np.pi * time.day_of_year / 365) + 15 * (time.day_of_week > 4) + 10 * (time.hour > 11)
     label = 200 + trend + seasons + 5 * shop - 10 * price + rng.normal(0, 4, count)
     rows = pd.DataFrame({"time": time, "shop": np.array(list("abcd"))[shop], "price": price, "label": label})
     old = rows[time < end].sort_values(ORDERS[seed % len(ORDERS)])
-    return Sales(old, rows[time >= end].reset_index(drop=True), form)
+    return Sales(old, rows[time >= end].reset_index(drop=True), form, years > 1)
 
 
-def features(rows: pd.DataFrame) -> pd.DataFrame:
+def features(rows: pd.DataFrame, with_time: bool) -> pd.DataFrame:
     """What pandas makes of the times, beside the other columns."""
     time = rows["time"].dt
     parts = {"hour": time.hour, "weekday": time.day_of_week, "day": time.day, "month": time.month}
-    parts |= {"month_day": 100 * time.month + time.day, "time": rows["time"].astype("datetime64[s]").astype(int)}
+    parts["month_day"] = 100 * time.month + time.day
+    if with_time:
+        parts = {"time": rows["time"].astype("datetime64[s]").astype(int)} | parts
     return rows[["price"]].assign(shop=pd.Categorical(rows["shop"], list("abcd")), **parts)
 
 
 def of_lightgbm(table: Sales) -> np.ndarray:
     """Its predictions for the new rows."""
-    rows = lightgbm.Dataset(features(table.old), table.old["label"])
+    rows = lightgbm.Dataset(features(table.old, table.has_trend), table.old["label"])
     model = lightgbm.train(SETTINGS | {"objective": "regression"}, rows, ROUNDS)
-    return np.asarray(model.predict(features(table.new), num_threads=1))[:, None]
+    return np.asarray(model.predict(features(table.new, table.has_trend), num_threads=1))[:, None]
