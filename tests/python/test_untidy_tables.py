@@ -155,10 +155,7 @@ def advice(notes):
 def test_the_advice_of_init_follows_trends_and_seasons_as_lightgbm_does(case, seed):
     table = sales(seed)
     flags = advice(case.attempt("init", case.write("sales", table.written(table.old)), "--label", "label").stderr)
-    assert [flag.split("=")[1] for flag in flags] == ["data.split", "data.features"]
-    if not table.has_trend:
-        # Within one year, the time divides the rows as the month does, so chance would decide which of them a tree uses.
-        flags.pop()
+    assert [flag.split("=")[1] for flag in flags] == ["data.split"] + ["data.features"] * table.has_trend
     # The search is replaced by the settings that LightGBM gets.
     spec = case.folder / "sales.yaml"
     spec.write_text(spec.read_text().split("\nsearch:")[0])
@@ -167,7 +164,9 @@ def test_the_advice_of_init_follows_trends_and_seasons_as_lightgbm_does(case, se
     trial = case.json("trial", "refit", "best")["best"]["trial"]
     predicted, notes, description = predict(case, trial, table.written(table.new), {"time": table.numbers()})
     assert "month" in [one["part"] for one in description["preprocessing"][0]["parts"]]
-    assert rmse(predicted, table.new) < 1.3 * rmse(of_lightgbm(table), table.new)
+    theirs = rmse(of_lightgbm(table, description["epoch"]), table.new)
+    # Beyond the last time of a trend, either program may be 1.5 times as far off as the other.
+    assert rmse(predicted, table.new) < (1.6 if table.has_trend else 1.2) * theirs
     assert 'column "time"' not in notes
 
 

@@ -106,11 +106,11 @@ def network_input(description, rows):
             case "standardise":
                 parts.append(standardised(encoding, values))
             case "date":
-                if encoding.get("digits"):
+                if encoding["per_day"] is None:
                     days = pd.to_datetime(pd.Series(values).astype(int).astype(str), format="%Y%m%d", errors="coerce")
                     values = (days - pd.Timestamp(0)).dt.days.to_numpy(dtype=float)
                 parts += [standardised(encoding["number"], values)] if encoding["number"] else []
-                dates = pd.to_datetime(values * (86_400 / encoding["per_day"]), unit="s")
+                dates = pd.to_datetime(values * (86_400 / (encoding["per_day"] or 1)), unit="s")
                 parts += [
                     getattr(dates, one["part"].replace("weekday", "day_of_week")).to_numpy()[:, None] == one["values"]
                     for one in encoding["parts"]

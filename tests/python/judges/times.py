@@ -6,7 +6,7 @@ import lightgbm
 import numpy as np
 import pandas as pd
 
-from judges.boosting import ROUNDS, SETTINGS
+from judges.boosting import SETTINGS
 
 NEW_DAYS = 28
 FORMS = ["digits", "offsets", "month first", "day first", "iso"]
@@ -62,8 +62,8 @@ def features(rows: pd.DataFrame, with_time: bool) -> pd.DataFrame:
     return rows[["price"]].assign(shop=pd.Categorical(rows["shop"], list("abcd")), **parts)
 
 
-def of_lightgbm(table: Sales) -> np.ndarray:
+def of_lightgbm(table: Sales, rounds: int) -> np.ndarray:
     """Its predictions for the new rows."""
     rows = lightgbm.Dataset(features(table.old, table.has_trend), table.old["label"])
-    model = lightgbm.train(SETTINGS | {"objective": "regression"}, rows, ROUNDS)
+    model = lightgbm.train(SETTINGS | {"objective": "regression"}, rows, rounds)
     return np.asarray(model.predict(features(table.new, table.has_trend), num_threads=1))[:, None]

@@ -271,7 +271,7 @@ mod tests {
         };
         let sentences = found.iter().flat_map(|note| note.split(". "));
         let settings: Vec<_> = sentences.filter_map(setting).collect();
-        assert_eq!(settings.len(), 3, "{settings:?}");
+        assert_eq!(settings.len(), 2, "{settings:?}");
         assert_eq!(notes(&settings), [baseline]);
         let folds = ("data.split.folds".to_owned(), "5".to_owned());
         assert_eq!(notes(std::slice::from_ref(&folds)), found);

@@ -37,7 +37,7 @@ impl Times<'_> {
         let time = self.columns.iter().find(is_time);
         let mut used = features.iter().copied().chain(time);
         let notes = [
-            self.random_split(&features),
+            self.random_split(&features, has_trend),
             time.and_then(|time| self.lost_trend(time, has_trend)),
             used.clone().find_map(|column| self.plain_numbers(column)),
             used.find_map(|column| self.lost_month(column)),
@@ -46,7 +46,11 @@ impl Times<'_> {
     }
 
     /// A note if rows are split at random, although one of the features has a date for each row.
-    fn random_split(&self, features: &[&Column]) -> Option<String> {
+    fn random_split(
+        &self,
+        features: &[&Column],
+        has_trend: &dyn Fn(&str) -> bool,
+    ) -> Option<String> {
         let split = &self.written.split;
         if split.by != SplitBy::Row || self.written.valid.is_some() {
             return None;
@@ -66,7 +70,11 @@ impl Times<'_> {
             (false, _) => String::new(),
         };
         let keep = self.keeping(name);
-        let keep = keep.map(|advice| format!(" To keep the time as a feature, {advice}."));
+        let keep = keep.map(|advice| match has_trend(name) {
+            true => format!(" To keep following the label's trend, {advice}."),
+            // All new rows would get what is peculiar to the last few days.
+            false => " The time itself is then no feature.".to_owned(),
+        });
         Some(format!(
             "column {name:?} has dates, but the rows are split at random. If the model is to predict later rows, validate it on the newest ones: set data.split: {{ by: time, column: {}{shares} }}.{} After the search, bonfire trial refit best learns from the newest rows, too",
             quoted(name),

@@ -248,8 +248,7 @@ impl Numbers {
         Ok(match self.dates {
             Some(dates) => Encoding::Date {
                 column: name.to_owned(),
-                digits: dates.digits,
-                per_day: dates.per_day,
+                per_day: (!dates.digits).then_some(dates.per_day),
                 number: is_feature.then(|| Box::new(number)),
                 parts: dates.inputs(preparation.for_trees),
             },

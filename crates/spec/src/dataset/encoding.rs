@@ -7,7 +7,7 @@ use super::{Embedded, InputShape, days_of_digits};
 use crate::id::Digest;
 use crate::meaning::{Accepted, TimeUnit};
 use crate::network::ImagePreprocessing;
-use crate::spec::{ColumnKind, is_default};
+use crate::spec::ColumnKind;
 
 /// The input of [`Encoding::Category`] for a value that was not in the training rows.
 pub const UNKNOWN_CATEGORY: f32 = -1.0;
@@ -54,11 +54,9 @@ pub enum Encoding {
     /// The input of `number`, if the date is also a feature as a number, followed by those of `parts`.
     Date {
         column: String,
-        /// Whether the column has numbers such as 20240131. They first become days since 1970, or missing values.
-        #[serde(default, skip_serializing_if = "is_default")]
-        digits: bool,
-        /// How much the numbers of the column increase in a day.
-        per_day: f64,
+        /// How much the numbers of the column increase in a day. `None` for numbers such as 20240131, which first become days since 1970,
+        /// or missing values. Earlier versions refuse that, whereas they would ignore a further field.
+        per_day: Option<f64>,
         number: Option<Box<Encoding>>,
         parts: Vec<DateInput>,
     },
@@ -138,7 +136,7 @@ impl Encoding {
 
     /// Adds to what the statistics of the column show that its numbers are dates such as 20240131, if it reads them so.
     pub fn complete(&self, accepted: &mut Accepted) {
-        if matches!(self, Encoding::Date { digits: true, .. }) {
+        if matches!(self, Encoding::Date { per_day: None, .. }) {
             accepted.dates = Some(TimeUnit::Digits);
         }
     }
@@ -153,7 +151,7 @@ impl Encoding {
             },
             // Such numbers increase by 10,000 in a year.
             Encoding::Date {
-                digits: true,
+                per_day: None,
                 number,
                 ..
             } => 10_000.0 * if number.is_some() { 1.0 } else { 20.0 },
@@ -162,7 +160,10 @@ impl Encoding {
                 ..
             } => number.margin(accepted),
             // New rows may be years later. A date that is more than twenty years off was probably misread, like 20240818 as seconds.
-            Encoding::Date { per_day, .. } => 20.0 * 365.0 * per_day,
+            Encoding::Date {
+                per_day: Some(per_day),
+                ..
+            } => 20.0 * 365.0 * per_day,
             _ => f64::INFINITY,
         }
     }
@@ -192,21 +193,19 @@ impl Encoding {
                     .map_or(f32::NAN, |x| ((x - offset) / scale) as f32),
             ),
             Encoding::Date {
-                digits,
                 per_day,
                 number,
                 parts,
                 ..
             } => {
-                let x = if *digits {
-                    x.and_then(days_of_digits)
-                } else {
-                    x
+                let x = match per_day {
+                    Some(_) => x,
+                    None => x.and_then(days_of_digits),
                 };
                 if let Some(number) = number {
                     number.encode_number(x, push)?;
                 }
-                let date = x.map(|x| Date::of(x, *per_day));
+                let date = x.map(|x| Date::of(x, per_day.unwrap_or(1.0)));
                 parts.iter().for_each(|part| part.encode(date, push));
             }
             _ => {}

@@ -80,7 +80,7 @@ pub fn as_input(builder: &mut Builder<'_>, x: &str) -> Name {
 ///
 /// - `x`: its values in the unit of the training data.
 pub fn of_number(builder: &mut Builder<'_>, encoding: &Encoding, x: &str) -> Vec<Name> {
-    if matches!(encoding, Encoding::Date { digits: true, .. }) {
+    if matches!(encoding, Encoding::Date { per_day: None, .. }) {
         let days = calendar::days(builder, x);
         return inputs(builder, encoding, &days, &days);
     }
@@ -119,7 +119,7 @@ fn inputs(builder: &mut Builder<'_>, encoding: &Encoding, x: &str, given: &str) 
             let number = number
                 .as_ref()
                 .map(|number| inputs(builder, number, x, given));
-            let parts = calendar::inputs(builder, x, &is_missing, *per_day, parts);
+            let parts = calendar::inputs(builder, x, &is_missing, per_day.unwrap_or(1.0), parts);
             [number.unwrap_or_default(), parts].concat()
         }
         _ => Vec::new(),
