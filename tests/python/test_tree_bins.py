@@ -69,11 +69,11 @@ def test_small_categories_without_an_effect_do_no_harm(case, count):
 
 
 def test_trials_share_only_bins_that_they_would_make_themselves(case):
-    rows = products(40, 12, effect=100)
+    rows = products(40, 12, effect=10)
     rows["weight"] = np.where(np.arange(len(rows)) % 5 == 0, np.nan, rows.label % 7)
     case.spec["data"] = {"dataset": case.write("rows", rows), "label": "label"}
-    case.spec["train"] = {"epochs": 8}
-    case.spec["model"] |= {"depth": 6, "row_share": 0.8}
+    case.spec["train"] = {"epochs": 20}
+    case.spec["model"] |= {"depth": 6, "learning_rate": 0.5, "row_share": 0.8}
 
     def weights(trial):
         name = trial.replace("/", "-") + ".safetensors"
@@ -89,11 +89,11 @@ def test_trials_share_only_bins_that_they_would_make_themselves(case):
 
     first = train()
     grid = {"sampler": {"kind": "grid"}, "parameters": {"model.depth": {"values": [2, 6]}}}
-    sweep = case.run(search=grid, train__epochs=4)
+    sweep = case.run(search=grid, train__epochs=14)
     assert [sortings(trial["trial"]) for trial in sweep["trials"]] == [0, 0]
     # A trial that continues from a checkpoint gets its scores from the bins.
     (deep,) = (trial["trial"] for trial in sweep["trials"] if trial["parameters"]["model.depth"] == 6)
-    case.text("trial", "resume", deep, "--epochs", "8")
+    case.text("trial", "resume", deep, "--epochs", "20")
     case.text("sweep", "watch", sweep["sweep"])
     assert (first[0], sortings(deep), weights(deep)) == (1, 0, first[1])
 
