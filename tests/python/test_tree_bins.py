@@ -131,5 +131,24 @@ def test_a_spec_runs_on_a_fleet_with_released_parts(tmp_path, monkeypatch, older
                 assert done.returncode == 2 and "would ignore train.small_categories" in done.stderr
 
 
+def test_the_export_has_no_setting_that_a_released_server_would_refuse(tmp_path):
+    products(17, 9, 10).to_csv(tmp_path / "rows.csv", index=False)
+    spec = {"kind": "sweep", "version": 1, "name": "a", "task": "regression", "model": {"kind": "trees"}}
+    spec |= {"data": {"dataset": "rows.csv", "label": "label"}, "train": {"epochs": 3}}
+    (tmp_path / "a.yaml").write_text(json.dumps(spec))
+
+    def run(*arguments, binary=os.environ["BONFIRE_BIN"]):
+        return subprocess.check_output([binary, *arguments], cwd=tmp_path)
+
+    run("run", "a.yaml")
+    assert json.loads(run("trial", "show", "best", "-o", "json"))["spec"]["train"]["small_categories"]
+    run("checkpoint", "export", "best", "a.safetensors")
+    assert "small_categories" not in (tmp_path / "a.json").read_text()
+    if RELEASED:
+        run("predict", "a.safetensors", "rows.csv", "new.csv")
+        run("predict", "a.safetensors", "rows.csv", "old.csv", binary=RELEASED)
+        assert (tmp_path / "old.csv").read_text() == (tmp_path / "new.csv").read_text()
+
+
 if not RELEASED:
     del test_a_spec_runs_on_a_fleet_with_released_parts
