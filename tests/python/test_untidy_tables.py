@@ -214,6 +214,16 @@ def test_dates_with_and_without_separators_are_the_same(case, form):
         assert case.json("evaluate", trial, file)["metrics"]["rmse"] < 0.01, file
 
 
+def test_codes_that_look_like_dates_get_a_note(case):
+    codes = [20100100 + 100 * group + number for group in range(3) for number in range(20)] * 5
+    train(case, pd.DataFrame({"code": codes, "label": np.array(codes) % 7}), train__epochs=1)
+    (case.folder / "codes.yaml").write_text(json.dumps(case.spec))
+    validate = ["validate", "codes.yaml", "--set=data.dates_version=2"]
+    note = re.search(r"such as 20100100 count as missing.* set (\S+): (.*)", case.attempt(*validate).stderr)
+    advised = case.attempt(*validate, f"--set={note[1]}={note[2]}")
+    assert advised.returncode == 0 and "count as missing" not in advised.stderr
+
+
 @pytest.mark.parametrize("offset", ["", "+02:00"])
 def test_new_rows_that_are_written_otherwise_get_a_note_everywhere(case, offset):
     times = pd.date_range("2024-01-01", periods=200, freq="7h")

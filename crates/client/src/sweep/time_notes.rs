@@ -40,6 +40,7 @@ impl Times<'_> {
             self.random_split(&features, has_trend),
             time.and_then(|time| self.lost_trend(time, has_trend)),
             used.clone().find_map(|column| self.plain_numbers(column)),
+            used.clone().find_map(|column| self.non_dates(column)),
             used.find_map(|column| self.lost_month(column)),
         ];
         notes.into_iter().flatten().collect()
@@ -73,7 +74,7 @@ impl Times<'_> {
         let keep = keep.map(|advice| match has_trend(name) {
             true => format!(" To keep following the label's trend, {advice}."),
             // All new rows would get what is peculiar to the last few days.
-            false => " The time itself is then no feature.".to_owned(),
+            false => " The time itself is then no feature; name it in data.features if the label depends on it, as with trends that differ by product.".to_owned(),
         });
         Some(format!(
             "column {name:?} has dates, but the rows are split at random. If the model is to predict later rows, validate it on the newest ones: set data.split: {{ by: time, column: {}{shares} }}.{} After the search, bonfire trial refit best learns from the newest rows, too",
@@ -130,6 +131,21 @@ impl Times<'_> {
         let example = numbers.find(|x| days_of_digits(*x).is_some())?;
         Some(format!(
             "column {name:?} has values such as {example}, which are read as plain numbers. To learn from the weekday and month of such dates, set data.dates_version: 2"
+        ))
+    }
+
+    /// A note if numbers are read as dates such as 20240131, although some are none. They may be placeholders, or all may be codes.
+    fn non_dates(&self, column: &Column) -> Option<String> {
+        let (data, name) = (self.completed, &column.name);
+        let is_read = data.has_dates_version_2() && data.date_columns().contains(name);
+        if !is_read || !column.has_digit_dates() {
+            return None;
+        }
+        let mut numbers = column.known_numbers().into_iter();
+        let example = numbers.find(|x| days_of_digits(*x).is_none())?;
+        Some(format!(
+            "column {name:?} is read as dates with year, month and day, so values such as {example} count as missing. If it has codes and no dates, set data.types: {{ {}: categorical }}",
+            quoted(name)
         ))
     }
 
