@@ -47,7 +47,6 @@ pub use train::device_sums::DeviceSums;
 pub use train::int8::all_reduce_int8;
 pub use train::step;
 pub use train::trainer::{
-    AnyTrainer, GradientTrainer, RoundTrainer, Saved, SavedPart, ShardGradient, Sink, Snapshot,
-    StepReport, Trainer, TrainerConfig,
+    AnyTrainer, BinnedRows, GradientTrainer, RoundTrainer, Saved, SavedPart, ShardGradient, Sink,
+    Snapshot, StepReport, Trainer, TrainerConfig,
 };
-pub use trees::BinnedRows;

@@ -23,16 +23,17 @@ use bonfire_spec::Batch;
 use bonfire_spec::dataset::Encoding;
 use bonfire_spec::spec::{Spec, TreeMethod, TreesSpec};
 
-use crate::error::TrainError;
+use crate::error::{SavedError, TrainError};
 use crate::metrics::MetricName;
 use crate::metrics::loss_function::LossFunction;
 use crate::metrics::model_info::ModelInfo;
 use crate::numbers::random::hash;
-use crate::train::trainer::{RoundTrainer, Saved, SavedPart, Snapshot, StepReport, Trainer};
+use crate::train::trainer::{
+    BinnedRows, RoundTrainer, Saved, SavedPart, Snapshot, StepReport, Trainer,
+};
 use forest::Forest;
 use loss::{learned_outputs, predictions};
-pub use rows::BinnedRows;
-use rows::{Rows, values_of};
+use rows::{AllRows, Rows, values_of};
 
 /// Trains trees, one round in each step.
 pub(crate) struct Booster {
@@ -77,10 +78,12 @@ impl RoundTrainer for Booster {
         batches: &mut dyn Iterator<Item = Batch>,
     ) -> Result<BinnedRows, TrainError> {
         let (inputs, loss) = (self.forest.inputs, &self.info.loss_function);
-        BinnedRows::read(inputs, loss, self.method, encodings, batches)
+        let rows = AllRows::read(inputs, loss, self.method, encodings, batches)?;
+        Ok(BinnedRows(Arc::new(rows)))
     }
 
-    fn use_rows(&mut self, rows: Arc<BinnedRows>) -> Result<(), TrainError> {
+    fn use_rows(&mut self, rows: BinnedRows) -> Result<(), TrainError> {
+        let rows = rows.0.downcast().map_err(|_| SavedError::Trees)?;
         self.training = Some(Training {
             rows: Rows::new(rows, &mut self.forest, &self.info.loss_function)?,
             evaluated: HashMap::new(),

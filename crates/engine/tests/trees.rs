@@ -97,7 +97,7 @@ fn train(
     }
     let mut batches = std::iter::once(rows(1, count, classes));
     let binned = trainer.bin_rows(&encodings(), &mut batches).unwrap();
-    trainer.use_rows(binned.into()).unwrap();
+    trainer.use_rows(binned).unwrap();
     for round in rounds {
         trainer.round(round).unwrap();
         // Later evaluations build on this one.

@@ -1,5 +1,6 @@
 //! The interface between the executor and a trainer, which computes with burn or LibTorch, or grows trees.
 
+use std::any::Any;
 use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -13,7 +14,6 @@ use crate::error::TrainError;
 use crate::metrics::MetricName;
 use crate::metrics::model_info::ModelInfo;
 use crate::train::device_sums::DeviceSums;
-use crate::trees::BinnedRows;
 
 /// What is needed to build a trainer.
 #[derive(Clone, Debug)]
@@ -214,6 +214,10 @@ pub trait GradientTrainer: Trainer {
     }
 }
 
+/// Training rows that are sorted into bins. Only the trainer knows their form. Clones share them.
+#[derive(Clone)]
+pub struct BinnedRows(pub(crate) Arc<dyn Any + Send + Sync>);
+
 /// Trains a model that reads all rows at once, on one worker. Each step is a round over all of them.
 pub trait RoundTrainer: Trainer {
     /// Reads all training rows, and sorts them into bins.
@@ -235,7 +239,7 @@ pub trait RoundTrainer: Trainer {
     ///
     /// # Errors
     /// [`TrainError::Saved`] if the loaded trees were grown on other rows.
-    fn use_rows(&mut self, rows: Arc<BinnedRows>) -> Result<(), TrainError>;
+    fn use_rows(&mut self, rows: BinnedRows) -> Result<(), TrainError>;
 
     /// Trains a round. The report describes the model before it.
     ///

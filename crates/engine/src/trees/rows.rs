@@ -20,7 +20,7 @@ use crate::numbers::shapes::{check_length, feature_ranges};
 
 /// The training rows of trees, sorted into bins. They depend only on the prepared rows and on the way to grow trees, so trials with other
 /// settings of the model or the loss can share them.
-pub struct BinnedRows {
+pub(super) struct AllRows {
     pub(super) count: usize,
     /// See [`Batch::marks`].
     pub(super) marks: u64,
@@ -38,12 +38,12 @@ enum Binned {
 
 /// The training rows of one model.
 pub(super) struct Rows {
-    pub binned: Arc<BinnedRows>,
+    pub binned: Arc<AllRows>,
     /// The outputs of the trees so far, shape `[rows, outputs]`.
     pub scores: Vec<f32>,
 }
 
-impl BinnedRows {
+impl AllRows {
     /// - `width`: the number of inputs.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl BinnedRows {
         method: TreeMethod,
         encodings: &[Encoding],
         batches: &mut dyn Iterator<Item = Batch>,
-    ) -> Result<BinnedRows, TrainError> {
+    ) -> Result<AllRows, TrainError> {
         let learned = loss::learned_outputs(loss);
         let mut inputs = empty_inputs(encodings, width);
         let mut for_forust =
@@ -85,7 +85,7 @@ impl BinnedRows {
             let table = features.into_table(count, method == TreeMethod::SmallCategories);
             (Binned::Own(table), codes)
         };
-        Ok(BinnedRows {
+        Ok(AllRows {
             count,
             marks,
             target,
@@ -102,7 +102,7 @@ impl Rows {
     /// # Errors
     /// The forest was grown on other rows.
     pub fn new(
-        binned: Arc<BinnedRows>,
+        binned: Arc<AllRows>,
         forest: &mut Forest,
         loss: &LossFunction,
     ) -> Result<Rows, SavedError> {

@@ -1,7 +1,5 @@
 //! The binned rows of an executor's last trial of trees, which its next trial can use instead of reading and sorting the rows again.
 
-use std::sync::Arc;
-
 use bonfire_domain::Digest;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::spec::TreeMethod;
@@ -15,7 +13,7 @@ use crate::executor::trial::Trial;
 #[derive(Default)]
 pub struct KeptBins {
     /// The key is all that decides the bins: the digest of the prepared rows, and the method.
-    entries: Vec<((Digest, TreeMethod), Arc<BinnedRows>)>,
+    entries: Vec<((Digest, TreeMethod), BinnedRows)>,
 }
 
 impl KeptBins {
@@ -44,10 +42,10 @@ impl KeptBins {
         trial: &Trial<'_>,
         data: &ModelData,
         trainer: &dyn RoundTrainer,
-    ) -> Result<Arc<BinnedRows>, AttemptEnd> {
+    ) -> Result<BinnedRows, AttemptEnd> {
         let key = (data.digest, trial.spec.tree_method());
         if let Some((_, rows)) = self.entries.iter().find(|(other, _)| *other == key) {
-            return Ok(Arc::clone(rows));
+            return Ok(rows.clone());
         }
         let (count, mut downloaded) = (data.rows(EvalSplit::Train), Ok(()));
         eprintln!("sorting {count} rows into bins");
@@ -58,8 +56,8 @@ impl KeptBins {
         drop(batches);
         // After an interruption, these are only some of the rows.
         downloaded?;
-        let rows = Arc::new(rows.map_err(from_train_error)?);
-        self.entries.push((key, Arc::clone(&rows)));
+        let rows = rows.map_err(from_train_error)?;
+        self.entries.push((key, rows.clone()));
         Ok(rows)
     }
 }
