@@ -14,7 +14,7 @@ ruff() {
   scripts/python.sh -m ruff check "$@"
 }
 for_programs=(worker/src/agent/python/{stacks,accelerate_launch.py,observe.py,restored_paths.py} worker/src/executor/program/start/environment)
-ruff tests/python tests/by_hand tests/clusters tests/engines tests/functions tests/gpu tests/histories tests/pretrained tests/sharding tests/spark bench/peers
+ruff tests/python tests/arm tests/by_hand tests/clusters tests/engines tests/functions tests/gpu tests/histories tests/pretrained tests/sharding tests/spark bench/peers
 ruff python examples/{fsdp,large-dataset,notebook,pytorch,random-forest,scikit-learn,torchrun,transformers}
 ruff --config tests/python/ruff.toml tests/conftest.py crates/engine/tests/autocast examples/spark bench/{gpu_calls,pretrained,store,workers}.py package "${for_programs[@]}"
 ruff --config tests/python/ruff.toml tests/event_files

@@ -51,6 +51,7 @@
 #   cuda   built-in models with CUDA, against a stand-in for NVIDIA's driver: each kernel is compiled for five generations of GPUs
 #   gpu-steps  the lints of that build, and a part of both; the workflow for GitHub runs this in a job of its own
 #   torch  built-in models with LibTorch, from $LIBTORCH (see docs/reference/gpu.md)
+#   arm    the binary for 64-bit ARM under qemu-user: the tests of the kernels, and a sweep with a resume (installs Debian's packages)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
@@ -61,6 +62,7 @@ name="${1:-kills}"
 shift || true
 
 case "$name" in
+arm) exec scripts/arm.sh "$@" ;;
 gpu | cuda | gpu-steps)
   . scripts/gpu-build.sh
   pytest=(scripts/python.sh -m pytest --quiet)
