@@ -40,7 +40,7 @@ impl Times<'_> {
             self.random_split(&features, has_trend),
             time.and_then(|time| self.lost_trend(time, has_trend)),
             used.clone().find_map(|column| self.plain_numbers(column)),
-            used.clone().find_map(|column| self.non_dates(column)),
+            self.columns.iter().find_map(|one| self.non_dates(one)),
             used.find_map(|column| self.lost_month(column)),
         ];
         notes.into_iter().flatten().collect()
