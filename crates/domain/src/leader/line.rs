@@ -223,10 +223,10 @@ impl Lines {
         let firsts = self.lines.iter().filter_map(|(account, line)| {
             let spot = *line.waiting.first()?;
             let (ahead, recent_use) = (line.ahead_of(&spot), line.recent_use);
-            let key = (spot.class, ahead, recent_use, spot.turn, spot.sweep);
-            Some((key, account, spot))
+            // The key must grow along a line. Otherwise a trial that gets nothing would hold back one behind it that wins the tie.
+            Some(((spot.class, ahead, recent_use, spot), account))
         });
-        let ((_, ahead, ..), account, spot) = firsts.min_by_key(|(key, ..)| *key)?;
+        let ((_, ahead, _, spot), account) = firsts.min_by_key(|(key, _)| *key)?;
         Some(Position {
             account: account.clone(),
             spot,

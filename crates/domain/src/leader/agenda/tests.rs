@@ -10,6 +10,7 @@ use crate::cluster::SWEEPS_READ;
 use crate::command::{Command, SweepAction};
 use crate::fault::{AttemptEnd, Failure, failed};
 use crate::id::WorkerId;
+use crate::leader::line::{Lines, Running};
 use crate::leader::{Action, Input, Leader, LeaderConfig};
 use crate::order::{SlotInfo, WorkerEvent, WorkerInfo, WorkerStatus};
 use crate::placement::PROGRAMS;
@@ -281,6 +282,30 @@ fn a_sweep_that_needs_newer_workers_does_not_block_the_others() {
         fleet.connect(2, &["cpu"], Abilities::ALL);
         assert_eq!(sweeps_on(&fleet, 2), [0], "{data}");
     }
+}
+
+/// The agenda leaves out the sweeps behind one that has got nothing, so they must not decide a tie between two users.
+#[test]
+fn a_waiting_sweep_does_not_change_the_order_of_others() {
+    let mut fleet = Fleet::new(&[], false);
+    (0..4).for_each(|_| fleet.submit(&canonical(SEARCH)));
+    let entry = |id| fleet.leader.agenda.entries[&SweepId(id)].clone();
+    let order = |waiting: &[u32]| {
+        let running = [0, 3].map(entry).map(|one| Running {
+            account: one.account,
+            rank: one.rank,
+            is_movable: true,
+            size: 1,
+        });
+        let (mut lines, _) = Lines::new(&running);
+        for one in waiting.iter().copied().map(entry) {
+            lines.add(&one.account, one.rank, 0);
+        }
+        let next = || lines.next().inspect(|next| lines.serve(next, 0));
+        let ids = std::iter::from_fn(next).map(|next| next.sweep().0);
+        Vec::from_iter(ids.filter(|id| *id != 2))
+    };
+    assert_eq!(order(&[0, 1]), order(&[0, 1, 2]));
 }
 
 proptest! {
