@@ -11,6 +11,8 @@ cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 export BONFIRE_BIN="$CARGO_TARGET_DIR/debug/bonfire"
 
+export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}" # the seed of the property tests
+
 notes="$(mktemp -d)"
 export BONFIRE_SKIPPED="$notes/skipped" # tests add lines with a reason, a tab and their name
 touch "$BONFIRE_SKIPPED" "$notes/times"
