@@ -86,7 +86,7 @@ pub fn decide_starts(
         let places = within_memory(free, memory).into_iter();
         return Ok(places.map(|place| vec![place]).collect());
     }
-    let mut most = 0;
+    let (mut most, mut in_all) = (0, 0);
     let mut starts: Vec<Vec<Place>> = Vec::new();
     while let Some(best) = free.first() {
         let (model, first) = (best.model, best.place.first());
@@ -95,7 +95,7 @@ pub fn decide_starts(
         };
         let (alike, others): (Vec<_>, Vec<_>) = free.into_iter().partition(is_alike);
         let mut alike = within_memory(alike, memory.clone());
-        most = most.max(alike.len());
+        (most, in_all) = (most.max(alike.len()), in_all + alike.len());
         // Fewer members are possible if the spec allows it.
         loop {
             let size = alike.len().clamp(members_min, workers);
@@ -114,6 +114,7 @@ pub fn decide_starts(
         true => Err(Skip::TooFew {
             free: most,
             wanted: members_min,
+            has_unlike: in_all > most,
         }),
         false => Ok(starts),
     }

@@ -41,9 +41,13 @@ pub(super) fn gpu_warning(
     };
     let (_, largest) = memory(spec, columns, rows)?;
     let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
+    let fewer_rows = match spec.virtual_shards() < spec.data.as_ref()?.batch {
+        true => "train.virtual_shards to compute fewer rows at a time, or ",
+        false => "",
+    };
     (peak > bytes).then(|| {
         format!(
-            "a trial may need up to {} of GPU memory{}, but {whose} {}; raise train.virtual_shards to compute fewer rows at a time, or resources.gpu_memory to get larger GPUs",
+            "a trial may need up to {} of GPU memory{}, but {whose} {}; raise {fewer_rows}resources.gpu_memory to get larger GPUs",
             size_text(peak),
             longest_texts(spec, columns, rows),
             size_text(bytes)

@@ -9,9 +9,14 @@ pub enum Skip {
     AllBusy { what: Busy },
     /// There are free slots for some of the members, but all must start together.
     #[error(
-        "it needs {wanted} workers at once (resources.workers), and there are free slots for {free}"
+        "it needs {wanted} workers at once (resources.workers), and there are free slots for {free}{}",
+        if *has_unlike { "; other free ones have another GPU model or numerics class" } else { "" }
     )]
-    TooFew { free: usize, wanted: usize },
+    TooFew {
+        free: usize,
+        wanted: usize,
+        has_unlike: bool,
+    },
     #[error("no worker has {device}")]
     NoSlotWithDevice { device: String },
     #[error(

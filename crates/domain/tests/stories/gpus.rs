@@ -80,8 +80,8 @@ fn models_get_only_gpus_that_they_can_use() {
 fn only_gpus_of_one_class_train_together() {
     let pair = "resources: { gpu: 1, workers: 2 }";
     check(&["A", "B", "A"].map(usable), pair, "1 3");
-    let waits =
-        "waits: it needs 2 workers at once (resources.workers), and there are free slots for 1";
+    let waits = "waits: it needs 2 workers at once (resources.workers), and there are free slots for 1; \
+         other free ones have another GPU model or numerics class";
     check(&["A", "B"].map(usable), pair, waits);
 }
 

@@ -75,7 +75,8 @@ fn a_group_that_cannot_start_does_not_block_others() {
     story.submit(&noop("resources: { workers: 2 }\n"));
     let sweep = story.cluster.sweep(SweepId(0)).unwrap();
     let why = story.leader.why_sweep(&story.cluster, sweep).unwrap();
-    assert!(why.ends_with("there are free slots for 1"), "{why}");
+    let end = "free slots for 1; other free ones have another GPU model or numerics class";
+    assert!(why.ends_with(end), "{why}");
     story.submit(&noop("").replace("name: story", "name: second"));
     let running = story.cluster.sweep(SweepId(1)).unwrap().running().len();
     assert_eq!(running, 1, "{}", story.text);
