@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use super::bursts::Bursts;
 use super::checkpoint::PendingCheckpoint;
 use super::shards::delete;
 use super::watch::{Activity, Doubt, Evaluation, Exit, Found, Place, Watcher};
@@ -16,8 +17,8 @@ use crate::executor::trial::Position;
 const TRAINING_MIN: Duration = Duration::from_secs(1);
 
 const ASSUMED_ORDER: &str = "each checkpoint gets the value that was reported before it. That is wrong if \
-the program saves before it validates; the best weights are then among the trial's files, in possibly-best. To make it certain, print \
-the epoch in a line of its own when it begins, or call bonfire.save";
+the program saves before it validates, or if a pipe holds back its output; the best weights may then be among the trial's files, in \
+possibly-best. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
 
 const ASSUMED_EPOCH: &str = "each checkpoint gets the epoch that was reported before it. That is one too few if the program saves before \
 it validates. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
@@ -31,8 +32,12 @@ metrics read only the final value, or call bonfire.save after the validation";
 const UNDECIDED_VALUE: &str = "a checkpoint has no value, because two evaluations fit it equally well. So it is not kept as the best one, \
 and its epoch may be off by one. To make it certain, call bonfire.save";
 
+const HELD_OUTPUT: &str = "the values of two epochs have arrived at once, so a pipe seems to hold back the program's output. Checkpoints \
+may then have no value or that of another epoch, and the best weights may not be kept. Remove the pipe, or call bonfire.save";
+
 pub struct Watched {
     watcher: Watcher,
+    bursts: Bursts,
     /// The positions of the last evaluation, and of the one before it.
     evaluated: Option<Position>,
     evaluated_before: Option<Position>,
@@ -58,6 +63,7 @@ impl Watched {
             watcher,
             evaluated: None,
             evaluated_before: None,
+            bursts: Bursts::default(),
             given: (None, None),
             saved_step,
             is_value_taken: false,
@@ -91,8 +97,12 @@ impl Run<'_> {
         let is_repeat =
             std::mem::replace(&mut watched.given, given) == given && given != (None, None);
         watched.evaluated_before = watched.evaluated.replace(position);
+        let time = time_of(line, &self.started.folder.metrics);
+        // Without an objective, a heading may follow the last line of the epoch before at once.
+        let is_held = !self.trial.spec.objective.metric.is_empty()
+            && watched.bursts.add(time, position.epoch);
         watched.watcher.add_evaluation(Evaluation {
-            time: time_of(line, &self.started.folder.metrics),
+            time,
             position,
             value,
             is_repeat,
@@ -102,6 +112,9 @@ impl Run<'_> {
         });
         if std::mem::take(&mut watched.is_value_taken) && is_repeat {
             self.warn("checkpoint-value", REPLACED_VALUE);
+        }
+        if is_held {
+            self.warn("checkpoint-output", HELD_OUTPUT);
         }
     }
 

@@ -41,7 +41,7 @@ pub struct Evaluation {
 /// Why a checkpoint may belong to another evaluation.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Doubt {
-    /// It has the value before it, although there are signs that the program saves first.
+    /// It has the value before it, although there are signs that the program saves first, or that its line is late.
     MayBeLater,
     /// It has the value after it, only because the program has saved before its first value. That may have been before any training.
     MayBeEarlier,
@@ -58,6 +58,16 @@ pub enum Place {
     After(Option<u64>),
     /// Before the program has trained.
     Start,
+}
+
+impl Place {
+    fn undecided(likely: &Evaluation) -> Place {
+        Place::At(Evaluation {
+            value: None,
+            doubt: Some(Doubt::Undecided),
+            ..*likely
+        })
+    }
 }
 
 #[derive(Default)]
@@ -248,20 +258,32 @@ impl Evaluations {
             || self.order.is_at_once(previous_time, wait)
             || previous.is_some_and(is_initial);
         let has_early_save = self.order.early_save().is_some();
+        // Its own line may be held back, unless the program has ended without a further value.
+        let is_overdue =
+            self.late.is_overdue(previous_time, start) && (next.is_some() || until < Duration::MAX);
         let (nearest, doubt) = match (previous.filter(|_| !has_trained), next) {
             (Some(previous), _)
                 if gap <= wait && (!may_validate || (is_final && next.is_none())) =>
             {
-                let is_unsure = is_apart && has_early_save && self.moves.is_empty();
+                if is_overdue && !self.order.is_first_after(previous) {
+                    return Some(Place::undecided(previous));
+                }
+                let is_unsure = is_overdue || (is_apart && has_early_save && self.moves.is_empty());
                 (previous, is_unsure.then_some(Doubt::MayBeLater))
             }
             (Some(previous), Some(next)) if !is_before_next && !self.has_saved_first() => {
                 if !self.order.is_first_after(previous) {
-                    return Some(Place::After(Some(previous.position.step)));
+                    let may_be_late = is_overdue || self.late.has_waited(start, next.time);
+                    // If the usual save follows the next value, this one was an extra one within the epoch.
+                    return match until > next.time + DELAY_MAX {
+                        true if may_be_late => Some(Place::undecided(previous)),
+                        false if may_be_late && !is_final => None,
+                        _ => Some(Place::After(Some(previous.position.step))),
+                    };
                 }
                 // A move well before the next value shows that the training has gone on after the save.
                 let is_shown = self.has_move(start, next.time.saturating_sub(DELAY_MAX));
-                let is_unsure = is_apart && (has_early_save || !is_shown);
+                let is_unsure = is_overdue || (is_apart && (has_early_save || !is_shown));
                 (previous, is_unsure.then_some(Doubt::MayBeLater))
             }
             _ => (
@@ -285,12 +307,7 @@ impl Evaluations {
                 return None;
             }
             let is_own = has_no_other && (self.late.saves_promptly() || until == Duration::MAX);
-            let likely = if is_own { late } else { nearest };
-            return Some(Place::At(Evaluation {
-                value: None,
-                doubt: Some(Doubt::Undecided),
-                ..*likely
-            }));
+            return Some(Place::undecided(if is_own { late } else { nearest }));
         }
         let mut own = self.last_value(nearest, (start, end), (!is_final).then_some(until))?;
         // A move during the save may have been printed before it.

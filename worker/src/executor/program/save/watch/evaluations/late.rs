@@ -61,6 +61,13 @@ impl Late {
         stalls.any(|stall| stall.start <= save && save < stall.end && value <= stall.end + AT_ONCE)
     }
 
+    /// Whether a save lacks the value that it usually has, and there was time for an epoch since the one before.
+    pub fn is_overdue(&self, previous: Duration, save: Duration) -> bool {
+        let gap = save.saturating_sub(previous);
+        let is_long = |epoch: Duration| gap >= epoch * 3 / 4;
+        self.saves_promptly() && gap > DELAY_MAX && self.shortest_epoch.is_some_and(is_long)
+    }
+
     /// Whether a save lacks the value that it usually has, and the next one comes too soon for an epoch. A pipe such as `| tee` may
     /// hold up the output. If the program itself was slow to save, a whole epoch follows.
     pub fn is_too_soon(&self, previous: Duration, save: Duration, next: Duration) -> bool {
