@@ -58,6 +58,9 @@ class SlowFleet(Fleet):
             f'coordinators = ["127.0.0.1:{relay.server_address[1]}"]\ntoken_file = "data/token"\n'
             f'data_dir = "{data.name}"\naddress = "127.0.0.1"\nslots = 1\ndrain_ms_max = 3000\n'
         )
+        return self.start_worker(config)
+
+    def start_worker(self, config):
         self.start("worker", "--gpus", "none", "--config", config)
         return self.processes[-1]
 

@@ -3,6 +3,7 @@
 import random
 import signal
 import subprocess
+import sys
 
 import pytest
 
@@ -425,3 +426,56 @@ def test_a_pause_at_the_first_checkpoint_waits_for_the_best_weights(slow):
     wait_until(lambda: slow.trial()["state"] not in ("running", "stopping"), details=slow.trial)
     found = {file.name: file.read_bytes() for file in slow.exported("--all").rglob("*.pt")}
     assert found == {"last.pt": weights(1, 100), "best.pt": weights(2, 100)}
+
+
+SAVES_ALONE = """
+with open(FOLDER + "/starts", "a") as file: print(bonfire.resume, file=file)
+print("waiting", flush=True)
+while not os.path.exists(FOLDER + "/go"): time.sleep(0.02)
+if not bonfire.resume:
+    bonfire.log(epoch=1, loss=0.1); weights("model.pt", 1, 2_000_000); bonfire.save("model.pt", epoch=1)
+    open("report.txt", "w").write("done"); print("saved", flush=True)
+    open(FOLDER + "/saved", "w").close()
+    while RUNS_ON and not os.path.exists(os.environ["BONFIRE_STOP"]): time.sleep(0.02)
+    sys.exit(143 if RUNS_ON else 0)
+"""
+
+
+@pytest.mark.parametrize(("runs_on", "is_killed"), [(False, True), (True, False)])
+def test_a_worker_that_is_stopped_after_its_coordinator_sends_its_results_at_its_next_start(slow, runs_on, is_killed):
+    worker, unsent = slow.worker(), slow.folder / "worker-1/spool/unsent"
+    slow.submit(f"FOLDER, RUNS_ON = {str(slow.folder)!r}, {runs_on}" + SAVES_ALONE, search=search())
+    slow.wait_for_log("waiting")
+    slow.processes[0].terminate()
+    slow.processes[0].wait()
+    (slow.folder / "go").touch()
+    wait_until((slow.folder / "saved").exists)
+    worker.terminate()
+    if is_killed:
+        wait_until(lambda: "all results are on disk" in (slow.folder / "log").read_text())
+        worker.kill()
+    assert worker.wait() != 0
+    slow.relays[0].rate, sent = MB / 2 if is_killed else None, slow.relays[0].sent
+    worker = slow.start_worker(slow.folder / "worker-1.toml")
+    slow.start("coordinator", "--data", slow.folder / "data", "--port", slow.url.rsplit(":", 1)[1])
+    wait_until(lambda: (slow.folder / "log").read_text().count("connected to the coordinator") > 1)
+    if is_killed:
+        wait_until(lambda: slow.relays[0].sent > sent + MB / 10)
+        worker.kill()
+        worker.wait()
+        slow.relays[0].rate = None
+        slow.start_worker(slow.folder / "worker-1.toml")
+    assert slow.ended()["best"]["value"] == 0.1
+    assert slow.exported("--best").read_bytes() == weights(1, 2 * MB)
+    assert slow.files() == {"report.txt": "done"} and "saved" in slow.run("trial", "logs", "last/0")
+    assert (slow.folder / "starts").read_text().splitlines().count("None") == 1
+    wait_until(lambda: not unsent.exists())
+
+
+def test_a_pipe_that_holds_back_each_line_gets_a_warning(slow):
+    slow.worker()
+    script = 'for n in range(1, 5): time.sleep(1); weights("w.pt", n, 9); print(f"Epoch {n} loss {1 / n}", flush=True)'
+    # To know the last line, sed reads one ahead.
+    command = ["sh", "-c", f"{sys.executable} train.py | stdbuf -oL sed '$a finished'"]
+    slow.submit(script, command=command, search=search(), metrics=PRINTED, checkpoint={"files": "w.pt"})
+    assert "checkpoint-output" in [warning["topic"] for warning in slow.ended()["warnings"]]

@@ -317,7 +317,7 @@ async fn run_worker(
             Ok(WorkerEnd::Drained) => return Ok(Exit::Done),
             Ok(WorkerEnd::DrainTimeout) => {
                 return Err(Error::failed(
-                    "not everything could be reported in time; other workers repeat what was not saved",
+                    "not everything could be reported in time; unless this worker starts again first, others repeat what is missing",
                 ));
             }
             Ok(WorkerEnd::CoordinatorAway) => {

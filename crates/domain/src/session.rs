@@ -4,10 +4,12 @@
 //! wait in its queue. Events are kept until they are acknowledged, and sent again after a reconnect or a timeout.
 
 mod input;
+mod unsent;
 
 use std::collections::{BTreeMap, VecDeque};
 
 pub use input::{ExecutorEvent, SessionAction, SessionConfig, SessionInput};
+pub use unsent::UnsentEvents;
 
 use crate::checkpoint::Checkpoint;
 use crate::fault::{AttemptEnd, Failure, failed};

@@ -10,6 +10,7 @@ use bonfire_domain::WorkerId;
 use super::blobs::cache::Cache;
 use super::error::WorkerError;
 use super::python::install_module;
+use super::unsent::{Unsent, UnsentFile};
 use crate::config::WorkerConfig;
 use crate::machine::disk::remove_all;
 use crate::protocol::leftovers::kill_leftovers;
@@ -26,13 +27,16 @@ pub(super) struct DataFolder {
     /// For temporary files of attempts.
     pub spool: PathBuf,
     pub cache: Cache,
+    pub unsent_file: UnsentFile,
 }
 
 impl DataFolder {
     pub fn open(config: &WorkerConfig) -> Result<DataFolder, WorkerError> {
         let path = config.data_dir.clone();
         let lock_file = lock_folder(&path)?;
-        let spool = clear_spool(&path)?;
+        // Absolute, because programs have another working directory.
+        let spool = std::path::absolute(path.join("spool")).map_err(failed_at(path.clone()))?;
+        kill_leftovers(&spool);
         make_private(&path)?;
         install_module(&path).map_err(failed_at(path.join("python")))?;
         let cache = Cache::open(&path.join("cache"), config.cache_bytes_max);
@@ -40,9 +44,20 @@ impl DataFolder {
         Ok(DataFolder {
             path,
             lock_file,
+            unsent_file: UnsentFile::new(&spool, &config.token),
             spool,
             cache,
         })
+    }
+
+    /// Returns what an earlier worker has left to send. If there is nothing, deletes the temporary files of its attempts.
+    pub fn unsent_or_clear(&self) -> Result<Option<Unsent>, WorkerError> {
+        let unsent = self.unsent_file.read();
+        if unsent.is_none() {
+            clear_spool(&self.spool);
+            make_private(&self.path)?;
+        }
+        Ok(unsent)
     }
 
     /// See [`replace_owner`].
@@ -87,21 +102,12 @@ fn replace_owner(lock_file: &mut File, worker: WorkerId) -> io::Result<Option<Wo
     Ok(previous.map(WorkerId))
 }
 
-/// Empties the folder for temporary files of attempts, and kills programs of earlier attempts that still run. Returns the absolute path of
-/// the folder, because programs have another working directory.
-fn clear_spool(dir: &Path) -> Result<PathBuf, WorkerError> {
-    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let path = dir.join("spool");
-    kill_leftovers(&path);
-    if let Err(error) = remove_all(&path)
+fn clear_spool(path: &Path) {
+    if let Err(error) = remove_all(path)
         && error.kind() != io::ErrorKind::NotFound
     {
         // For example, a program has started a container, whose files belong to another user.
         tracing::warn!(path = %path.display(), %error, "cannot delete all files of earlier trials: delete them yourself");
-    }
-    match std::fs::create_dir_all(&path) {
-        Ok(()) => Ok(path),
-        Err(source) => Err(WorkerError::Disk { path, source }),
     }
 }
 
@@ -142,7 +148,6 @@ mod tests {
         lock_folder(&data).unwrap();
         std::fs::create_dir(&cache).unwrap();
         std::fs::set_permissions(&cache, Permissions::from_mode(0o755)).unwrap();
-        clear_spool(&data).unwrap();
         make_private(&data).unwrap();
         for name in ["", "cache", "spool", "environments"] {
             let mode = data.join(name).metadata().unwrap().permissions().mode();

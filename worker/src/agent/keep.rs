@@ -8,12 +8,13 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use bonfire_domain::dataset::BlobRef;
+use serde::{Deserialize, Serialize};
 
 pub use self::choose::LargeFiles;
 use self::choose::{Choice, Role, Rules, WrittenFile};
 use super::blobs::fetcher::BlobFetcher;
 use crate::machine::disk::blob_of;
-use crate::protocol::secrets::has_secret;
+use crate::protocol::secrets::{has_secret, secrets_of};
 use crate::protocol::spool::{
     RIVAL, Version, checkpoint_names, saved_versions, work_folder, written_files,
 };
@@ -22,6 +23,7 @@ use crate::protocol::spool::{
 const SEARCHED_BYTES_MAX: u64 = 16 << 20;
 
 /// The files of an attempt.
+#[derive(Clone, Serialize, Deserialize)]
 pub struct FilesToKeep {
     pub spool: PathBuf,
     /// `keep` in the spec.
@@ -29,6 +31,7 @@ pub struct FilesToKeep {
     pub large: LargeFiles,
     /// The start of the names of its artifacts.
     pub prefix: String,
+    /// `secrets` in the spec. Not their values, because this may be written to disk.
     pub secrets: Vec<String>,
     /// Known at its end: the steps of its checkpoints that the fleet has, whether it has failed, and whether it has given up the others.
     pub stored_steps: Vec<u64>,
@@ -123,14 +126,12 @@ impl FilesToKeep {
             has_failed: self.has_failed,
         };
         let (chosen, mut choice) = rules.choose(written.collect());
-        let mut blobs = Vec::new();
+        let (mut blobs, secrets) = (Vec::new(), secrets_of(&self.secrets));
         for file in chosen {
             let path = work.join(&file.name);
-            let is_searched = !self.secrets.is_empty() && file.bytes <= SEARCHED_BYTES_MAX;
+            let is_searched = !secrets.is_empty() && file.bytes <= SEARCHED_BYTES_MAX;
             let bytes = is_searched.then(|| fs::read(&path).ok()).flatten();
-            if bytes
-                .is_some_and(|bytes| has_secret(&String::from_utf8_lossy(&bytes), &self.secrets))
-            {
+            if bytes.is_some_and(|bytes| has_secret(&String::from_utf8_lossy(&bytes), &secrets)) {
                 choice.lose(file.name, "contains a secret");
                 continue;
             }

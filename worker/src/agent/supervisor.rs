@@ -6,10 +6,10 @@ mod events;
 mod health;
 mod keep;
 mod reupload;
+mod unsent;
 mod uploads;
 mod usage;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bonfire_domain::checkpoint::Checkpoint;
@@ -23,16 +23,15 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::attempt::{ActiveAttempt, event_input, limits};
 use self::health::{Diagnosis, allow_start};
-use self::uploads::Progress;
+pub(super) use self::unsent::UnsentAttempt;
 use super::blobs::cache::Pin;
 use super::blobs::fetcher::FetchError;
 use super::health::Health;
 use super::keep::{FilesToKeep, KeptFiles, LargeFiles};
 use super::link::SharedReports;
-use super::load::{LoadProgress, Loaded, Loader, LoaderRequest, Stage};
-use super::slot::{Limits, SlotOrder};
+use super::load::{Loaded, Loader, LoaderRequest, Stage};
+use super::slot::SlotOrder;
 use crate::protocol::frames::{Begin, ExecutorOrder};
-use crate::protocol::secrets::secrets_of;
 use crate::protocol::specs::SpecCache;
 
 /// The result of a background task.
@@ -129,36 +128,14 @@ impl SlotSupervisors {
             return vec![];
         };
         let hand_backs = supervisor.hand_backs;
-        let attempt = supervisor.attempt.insert(ActiveAttempt {
-            id,
-            limits: Limits::default(),
-            spool: None,
-            loading: None,
-            load_progress: LoadProgress::default(),
-            pins: Vec::new(),
-            blob_server: None,
-            folder: None,
-            data_files: None,
-            uploads: VecDeque::new(),
-            uploading: None,
-            progress: Progress::default(),
-            keep: None,
-            keeping: None,
-            devices: Vec::new(),
-            epoch: from.map_or(0.0, |from| from.epoch as f64),
-            published: Vec::new(),
-            late_values: BTreeMap::new(),
-            listening: None,
-            unreachable: None,
-            no_space_at: None,
-            log_prefix: match order.members.is_empty() {
-                true => String::new(),
-                false => format!("[{}] ", id.attempt.member()),
-            },
-            end: None,
-            diagnosis: Diagnosis::default(),
-            retention: QueueRetention::default(),
-        });
+        let log_prefix = match order.members.is_empty() {
+            true => String::new(),
+            false => format!("[{}] ", id.attempt.member()),
+        };
+        let attempt = supervisor
+            .attempt
+            .insert(ActiveAttempt::new(id, log_prefix));
+        attempt.epoch = from.map_or(0.0, |from| from.epoch as f64);
         let spec = match spec {
             Ok(spec) => spec,
             Err(detail) => {
@@ -177,7 +154,7 @@ impl SlotSupervisors {
                 0 => String::new(),
                 member => format!("member-{member}/"),
             },
-            secrets: secrets_of(&program.secrets),
+            secrets: program.secrets.clone(),
             stored_steps: Vec::new(),
             has_failed: false,
             is_discarded: false,
@@ -348,12 +325,12 @@ impl SlotSupervisors {
             }
             TaskResult::Uploaded { slot, id, result } => {
                 let mut inputs = Vec::new();
-                let attempt = self.attempt(slot, id);
-                if let Some(attempt) = attempt.filter(|attempt| attempt.uploading.is_some()) {
-                    attempt.uploading = None;
+                if let Some(attempt) = self.attempt(slot, id)
+                    && let Some((written, _)) = attempt.uploading.take()
+                {
                     match result {
                         Ok(checkpoint) => inputs.push(attempt.publish(slot, checkpoint)),
-                        Err(error) => attempt.fail_upload(error),
+                        Err(error) => attempt.fail_upload(written.epoch, error),
                     }
                 }
                 inputs.extend(self.advance(slot));

@@ -128,8 +128,8 @@ impl Leader {
         let info = contact.info.clone();
         self.health.record_heartbeat(time, worker, &status);
         let must_join = match cluster.worker(worker) {
-            // It was declared lost. If it is leaving, it only joins to hand over the work of its attempts.
-            None => !status.leaving || self.resumable(cluster, worker, &status).next().is_some(),
+            // It was declared lost. If it is leaving, it only joins so that the ends of its attempts can be acknowledged.
+            None => !status.leaving || !status.attempts.is_empty(),
             // It joined with an old heartbeat, and no longer has the event that is expected next.
             Some(state) => state.next_event < status.first_unacknowledged,
         };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Leader, Time};
-use crate::cluster::{Cluster, WorkerState};
+use crate::cluster::{Cluster, StopRequest, WorkerState};
 use crate::command::Command;
 use crate::hold::{Closure, machine_of};
 use crate::id::{AttemptId, Now, WorkerId};
@@ -62,9 +62,9 @@ impl Leader {
             let ids = cluster.fleet().members(id).into_iter().map(|(id, _)| id);
             let members: Vec<(AttemptId, Place)> = ids.zip(cluster.places_of(id)).collect();
             let is_whole = members.iter().all(|(_, on)| on.worker == worker.id());
-            // A member that has ended before may have decided how the attempt ends.
-            let is_undecided =
-                trial.stop_request.is_none() && trial.history.last()?.ended.is_none();
+            // A pause or a drain only wants the slot. A member that has ended before may have decided how the attempt ends.
+            let may_go_on = matches!(trial.stop_request, None | Some(StopRequest::Yield));
+            let is_undecided = may_go_on && trial.history.last()?.ended.is_none();
             (is_whole && is_undecided).then(|| Stranded {
                 id,
                 members,

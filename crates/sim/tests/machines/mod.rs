@@ -403,6 +403,25 @@ fn an_attempt_that_returns_but_may_not_go_on_still_saves() {
     }
 }
 
+#[test]
+fn a_worker_gets_an_attempt_back_whose_sweep_was_paused_before_the_loss() {
+    let mut room = Room::new(1, 1);
+    let sweep = room.submit("ann", Some(HOUR), GPU);
+    let (action, time) = (SweepAction::Pause, room.time());
+    let at = time.wall;
+    let pause = Command::ControlSweep { sweep, action, at };
+    room.coordinator.apply(None, vec![pause]);
+    // The order to stop does not arrive.
+    while room.coordinator.next_order(time).is_some() {}
+    room.pass_without(100, Some(0));
+    assert_eq!(room.sweep(sweep).trial(0).unwrap().lost, 1);
+    room.pass(100);
+    let trial = room.sweep(sweep).trial(0).unwrap();
+    let (_, end) = trial.history[0].ended.clone().unwrap();
+    assert_eq!((end, trial.lost), (AttemptEnd::Yielded, 0));
+    room.check();
+}
+
 /// It would reach the log behind the return of its worker, and count although its blobs may be missing.
 #[test]
 fn an_unconfirmed_checkpoint_of_a_lost_worker_is_not_proposed() {

@@ -7,6 +7,7 @@ use bonfire_domain::cluster::{
 };
 use bonfire_domain::search::Goal;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use serde::{Deserialize, Serialize};
 
 const MB: u64 = 1_000_000;
 /// Maximum number of files and of their bytes, without and with `keep`. The best trial always has the second ones.
@@ -17,7 +18,7 @@ const ABOVE_DEFAULT_LIMITS: &str =
 const ABOVE_LIMITS: &str = "above the limit of 1,000 files and 10 GB; save it as a checkpoint";
 
 /// Whether an attempt without `keep` has the higher limits, because its trial may be the best one.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LargeFiles {
     Never,
     /// Only if it reports a value that is at least this good.

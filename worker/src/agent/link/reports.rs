@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bonfire_domain::AttemptId;
 use bonfire_domain::metric::{LogLine, Point, REPORT_POINTS_MAX, ReportBatch};
+use serde::{Deserialize, Serialize};
 
 /// Nothing is added to a batch of this size or more.
 const BATCH_BYTES_MAX: u64 = 1 << 20;
@@ -11,7 +12,7 @@ const BATCH_BYTES_MAX: u64 = 1 << 20;
 const ENTRY_BYTES: u64 = 64;
 
 /// The complete batches that are not stored yet, and the incomplete one of each attempt.
-#[derive(Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Reports {
     attempts: BTreeMap<AttemptId, AttemptBatches>,
     open: BTreeMap<AttemptId, OpenBatch>,
@@ -23,7 +24,7 @@ pub struct Reports {
     bytes_max: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct AttemptBatches {
     from_step: u64,
     /// Number of the last batch, or 0.
@@ -33,14 +34,14 @@ struct AttemptBatches {
     ended: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct OpenBatch {
     points: Vec<Point>,
     logs: Vec<LogLine>,
     bytes: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct ClosedBatch {
     batch: ReportBatch,
     bytes: u64,

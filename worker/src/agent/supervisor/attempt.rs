@@ -46,12 +46,12 @@ pub(super) struct ActiveAttempt {
     pub(super) data_files: Option<DataFiles>,
     /// Checkpoints that wait for their upload.
     pub(super) uploads: VecDeque<WrittenCheckpoint>,
-    pub(super) uploading: Option<AbortOnDropHandle<()>>,
+    pub(super) uploading: Option<(WrittenCheckpoint, AbortOnDropHandle<()>)>,
     pub(super) progress: Progress,
     /// The files that its program writes. Set until their upload starts.
     pub(super) keep: Option<FilesToKeep>,
-    /// The task that uploads them.
-    pub(super) keeping: Option<AbortOnDropHandle<()>>,
+    /// The same with the task that uploads them.
+    pub(super) keeping: Option<(FilesToKeep, AbortOnDropHandle<()>)>,
     /// Its GPUs, such as `cuda:0`.
     pub(super) devices: Vec<String>,
     /// The epoch of its last metric.
@@ -75,6 +75,36 @@ pub(super) struct ActiveAttempt {
 }
 
 impl ActiveAttempt {
+    pub(super) fn new(id: AttemptId, log_prefix: String) -> ActiveAttempt {
+        ActiveAttempt {
+            id,
+            limits: Limits::default(),
+            spool: None,
+            loading: None,
+            load_progress: LoadProgress::default(),
+            pins: Vec::new(),
+            blob_server: None,
+            folder: None,
+            data_files: None,
+            uploads: VecDeque::new(),
+            uploading: None,
+            progress: Progress::default(),
+            keep: None,
+            keeping: None,
+            devices: Vec::new(),
+            epoch: 0.0,
+            published: Vec::new(),
+            late_values: BTreeMap::new(),
+            listening: None,
+            unreachable: None,
+            no_space_at: None,
+            log_prefix,
+            end: None,
+            diagnosis: Diagnosis::default(),
+            retention: QueueRetention::default(),
+        }
+    }
+
     pub(super) fn loading(&self) -> Option<Loading> {
         self.loading.as_ref()?;
         self.load_progress.report(self.id)
@@ -133,11 +163,11 @@ impl ActiveAttempt {
     }
 
     /// Handles a failed upload. If it was the last one of an attempt that has ended, the attempt counts as failed.
-    pub(super) fn fail_upload(&mut self, error: FetchError) {
+    pub(super) fn fail_upload(&mut self, epoch: u64, error: FetchError) {
         tracing::error!(trial = ?self.id.trial, %error, "cannot upload a checkpoint");
         if self.uploads.is_empty() {
             let reason = format!("the upload failed: {error}");
-            self.progress.lost_checkpoint = Some(lost_checkpoint(self.progress.epoch, reason));
+            self.progress.lost_checkpoint = Some(lost_checkpoint(epoch, reason));
         }
         if self.uploads.is_empty()
             && matches!(self.end, Some(AttemptEnd::Reached | AttemptEnd::Yielded))

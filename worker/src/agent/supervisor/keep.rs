@@ -28,12 +28,13 @@ impl SlotSupervisors {
         files.has_failed |= matches!(attempt.end, Some(AttemptEnd::Failed { .. }));
         let fetcher = attempt.progress.next_upload(&self.loader.fetcher, 0);
         let (id, results) = (attempt.id, self.results.clone());
+        let upload = files.clone();
         let task = tokio::spawn(async move {
-            let kept = files.upload(&fetcher).await;
+            let kept = upload.upload(&fetcher).await;
             // Fails only if the agent has ended.
             let _ = results.send(TaskResult::Kept { slot, id, kept }).await;
         });
-        attempt.keeping = Some(AbortOnDropHandle::new(task));
+        attempt.keeping = Some((files, AbortOnDropHandle::new(task)));
     }
 
     /// Another member of an attempt has failed.

@@ -43,8 +43,6 @@ pub(super) struct Progress {
     /// The bytes that are left of the upload by the agent, and of that by the executor.
     left_bytes: Arc<AtomicU64>,
     shared_left_bytes: u64,
-    /// The epoch of the checkpoint that the agent uploads.
-    pub epoch: u64,
     /// A note, if its newest checkpoint was not kept.
     pub lost_checkpoint: Option<String>,
     /// See [`ExecutorMessage::PartLost`].
@@ -139,7 +137,7 @@ impl SlotSupervisors {
         let Some((slot, orders, attempt)) = found else {
             return vec![];
         };
-        let uploading = attempt.uploading.take().map(|_| attempt.progress.epoch);
+        let uploading = attempt.uploading.take().map(|(written, _)| written.epoch);
         let newest = attempt.uploads.back().map(|written| written.epoch);
         attempt.uploads.clear();
         if let Some(epoch) = newest.or(uploading) {
@@ -213,18 +211,18 @@ impl SlotSupervisors {
                 inputs.push(attempt.publish(slot, checkpoint));
                 continue;
             }
-            attempt.progress.epoch = written.epoch;
             let bytes = bytes_to_upload(&written);
             let fetcher = attempt.progress.next_upload(&self.loader.fetcher, bytes);
             let (id, results) = (attempt.id, self.results.clone());
+            let upload = written.clone();
             let task = tokio::spawn(async move {
-                let result = publish::upload(&fetcher, written).await;
+                let result = publish::upload(&fetcher, upload).await;
                 // Fails only if the agent has ended.
                 let _ = results
                     .send(TaskResult::Uploaded { slot, id, result })
                     .await;
             });
-            attempt.uploading = Some(AbortOnDropHandle::new(task));
+            attempt.uploading = Some((written, AbortOnDropHandle::new(task)));
         }
         inputs
     }

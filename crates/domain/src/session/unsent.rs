@@ -1,0 +1,51 @@
+//! Lets a later process finish the session of a worker that has ended before the leader had all its events.
+
+use serde::{Deserialize, Serialize};
+
+use super::{RunningAttempt, Session, Unacknowledged};
+use crate::id::{AttemptId, Now, Slot};
+use crate::order::WorkerEvent;
+
+/// The events without an acknowledgement. Only valid until the session sends a further event, whose number would be used twice.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct UnsentEvents {
+    events: Vec<(u64, WorkerEvent)>,
+    next_sequence: u64,
+}
+
+impl Session {
+    /// The number that the next event will get.
+    pub fn next_sequence(&self) -> u64 {
+        self.next_sequence
+    }
+
+    pub fn unsent_events(&self) -> UnsentEvents {
+        let events = self.outbox.iter();
+        UnsentEvents {
+            events: events.map(|(at, one)| (*at, one.event.clone())).collect(),
+            next_sequence: self.next_sequence,
+        }
+    }
+
+    /// Makes a new session continue an earlier one, and leave when all is reported. `attempts`: those whose ends are still to come.
+    pub fn finish_earlier(
+        &mut self,
+        now: Now,
+        unsent: UnsentEvents,
+        attempts: impl IntoIterator<Item = (Slot, AttemptId)>,
+    ) {
+        let entry = |(sequence, event)| (sequence, Unacknowledged { event, sent: now });
+        self.outbox = unsent.events.into_iter().map(entry).collect();
+        self.next_sequence = unsent.next_sequence;
+        self.leaving = Some(now);
+        for (slot, id) in attempts {
+            if let Some(slot) = self.slots.get_mut(usize::from(slot.0)) {
+                slot.running = Some(RunningAttempt {
+                    id,
+                    stopping: None,
+                    killed: false,
+                });
+            }
+        }
+    }
+}

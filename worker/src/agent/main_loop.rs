@@ -1,0 +1,409 @@
+//! The agent's main loop passes the events of slots and connections to the worker's state machine ([`bonfire_domain::session`]), and
+//! carries out the actions that the state machine returns.
+//!
+//! The loop never waits for a process or a coordinator, and for the disk only to write unsent results.
+
+mod start;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bonfire_domain::job::{Departure, Lifetime};
+use bonfire_domain::order::{Order, Trouble, WorkerEvent, WorkerInfo, WorkerStatus};
+use bonfire_domain::session::{Session, SessionAction, SessionInput};
+use bonfire_domain::stacks::StacksReply;
+use bonfire_domain::{AttemptId, WorkerId};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::blobs::cache::Pin;
+use super::error::{WorkerEnd, WorkerError};
+use super::folder::DataFolder;
+use super::greeting;
+use super::health::{self, Health};
+use super::link::event_queue::EventQueue;
+use super::link::{Link, LinkEvent, SharedReports};
+use super::load::LoaderRequest;
+use super::slot::SlotEvents;
+use super::supervisor::{SlotSupervisors, TaskResult};
+use super::unsent::{Unsent, UnsentFile};
+use crate::config::WorkerConfig;
+use crate::gpus::{self, Gpu};
+use crate::machine;
+use crate::machine::clock::Clock;
+
+/// Time between two ticks of the state machine.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of event batches that are handled before anything is sent.
+const BATCHES_MAX: usize = 64;
+/// Maximum time for disconnecting from the coordinator.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs a worker until `shutdown` is cancelled and everything is saved, reported and acknowledged.
+///
+/// Without a coordinator it continues training and keeps trying to reconnect. It also ends as [`Lifetime`] decides.
+///
+/// # Errors
+/// [`WorkerError`] before the first slot is offered.
+pub async fn run(
+    mut config: WorkerConfig,
+    shutdown: CancellationToken,
+) -> Result<WorkerEnd, WorkerError> {
+    let mut folder = DataFolder::open(&config)?;
+    machine::locked_memory::allow_all();
+    let kernels = config.data_dir.join("kernels");
+    // A worker's slots never change. So for GPUs that come later, it leaves and joins as a new one, under the same name.
+    loop {
+        let unsent = folder.unsent_or_clear()?;
+        let worker = match &unsent {
+            Some(unsent) => unsent.info.worker,
+            None => WorkerId(machine::random().map_err(WorkerError::Start)?),
+        };
+        config.name = Some(greeting::name(&config, worker));
+        let find = gpus::find(&config.gpus, &kernels);
+        let Some(found) = shutdown.run_until_cancelled(find).await else {
+            return Ok(WorkerEnd::Drained);
+        };
+        let found = found.map_err(WorkerError::Refused)?;
+        found.gpus.iter().for_each(Gpu::log);
+        let leave = shutdown.child_token();
+        let health = Health::start(&config, &found, &folder.spool, leave.clone())?;
+        let info = match &unsent {
+            Some(unsent) => unsent.info.clone(),
+            None => greeting::worker_info(&config, worker, &found.gpus),
+        };
+        let (mut agent, mut inputs) = Agent::start(&config, info, &mut folder, found.gpus, health)?;
+        if let Some(unsent) = unsent {
+            agent.adopt(unsent);
+        }
+        let end = agent.run(&mut inputs, &leave, config.drain_max).await;
+        let has_unsent = agent.write_unsent().await;
+        if has_unsent {
+            tracing::warn!(folder = %config.data_dir.display(), "results that could not be sent are kept; start a worker in this folder to send them");
+            agent.supervisors.leave_folders();
+        }
+        let joins_again =
+            agent.joins_again && end.is_ok() && !has_unsent && !shutdown.is_cancelled();
+        agent.shut_down().await;
+        if !joins_again {
+            return end;
+        }
+    }
+}
+
+/// What the main loop receives, apart from messages of the coordinator.
+struct Inputs {
+    slot_events: mpsc::Receiver<SlotEvents>,
+    task_results: mpsc::Receiver<TaskResult>,
+    loader_requests: mpsc::Receiver<LoaderRequest>,
+}
+
+struct Agent {
+    info: WorkerInfo,
+    unsent_file: UnsentFile,
+    /// Set once that file is kept up to date: the number of the next event, and that of the running attempts, at its last update.
+    written_at: Option<(u64, usize)>,
+    /// The attempts of an earlier worker whose results it sends.
+    adopted: BTreeSet<AttemptId>,
+    clock: Clock,
+    session: Session,
+    lifetime: Lifetime,
+    link: Link,
+    /// Keeps the blobs of unacknowledged checkpoints, because the coordinator may have deleted them, and then asks for them again.
+    checkpoint_blobs: Pin,
+    reports: SharedReports,
+    event_queue: EventQueue,
+    supervisors: SlotSupervisors,
+    slot_tasks: Vec<JoinHandle<()>>,
+    /// Why the data folder cannot be written.
+    disk_error: watch::Receiver<Option<String>>,
+    health: Arc<Health>,
+    /// What the heartbeats say.
+    troubles: Vec<Trouble>,
+    _report_task: AbortOnDropHandle<()>,
+    _cleanup_task: AbortOnDropHandle<()>,
+    is_connected: bool,
+    was_connected: bool,
+    must_exit: bool,
+    joins_again: bool,
+}
+
+impl Agent {
+    async fn run(
+        &mut self,
+        inputs: &mut Inputs,
+        shutdown: &CancellationToken,
+        drain_max: Duration,
+    ) -> Result<WorkerEnd, WorkerError> {
+        let mut tick = tokio::time::interval(TICK_INTERVAL);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        // Set when the worker is shutting down.
+        let mut drain_deadline: Option<tokio::time::Instant> = None;
+        loop {
+            let is_busy = !self.session.is_idle();
+            let departure = self
+                .lifetime
+                .check(self.clock.now(), self.is_connected, is_busy);
+            if let Some(departure) = departure.filter(|_| drain_deadline.is_none()) {
+                tracing::info!("the worker ends: {departure}");
+                if departure == Departure::CoordinatorAway && (is_busy || !self.was_connected) {
+                    return Ok(WorkerEnd::CoordinatorAway);
+                }
+                shutdown.cancel();
+            }
+            if !is_busy && !shutdown.is_cancelled() && self.health.has_more_gpus() {
+                tracing::info!("the driver has further GPUs now; the worker joins again with them");
+                self.joins_again = true;
+                shutdown.cancel();
+            }
+            let takes_reports = !self.reports.with(|reports| reports.is_full());
+            if drain_deadline.is_some() && self.supervisors.has_advanced(takes_reports) {
+                drain_deadline = Some(tokio::time::Instant::now() + drain_max);
+            }
+            let deadline = drain_deadline.unwrap_or_else(tokio::time::Instant::now);
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled(), if drain_deadline.is_none() => {
+                    tracing::info!("shutting down: saving checkpoints and reporting results");
+                    drain_deadline = Some(tokio::time::Instant::now() + drain_max);
+                    self.step(SessionInput::Shutdown);
+                }
+                () = tokio::time::sleep_until(deadline), if drain_deadline.is_some() => {
+                    return Ok(WorkerEnd::DrainTimeout);
+                }
+                Some(event) = self.link.events.recv() => self.handle_link_event(event)?,
+                Some(events) = inputs.slot_events.recv(), if takes_reports => {
+                    self.handle_slot_events(events);
+                    for _ in 1..BATCHES_MAX {
+                        let Ok(events) = inputs.slot_events.try_recv() else { break };
+                        self.handle_slot_events(events);
+                    }
+                }
+                Some(result) = inputs.task_results.recv() => {
+                    // The coordinator must know the trouble before the end of an attempt that it has caused.
+                    self.report_troubles();
+                    let session_inputs = self.supervisors.handle_result(result);
+                    self.step_all(session_inputs);
+                }
+                Some(request) = inputs.loader_requests.recv() => {
+                    let session_inputs = self.supervisors.handle_request(request);
+                    self.step_all(session_inputs);
+                }
+                Ok(()) = self.disk_error.changed() => self.step(SessionInput::Changed),
+                () = self.reports.wait_stored() => {}
+                _ = tick.tick() => {
+                    self.report_troubles();
+                    self.step(SessionInput::Tick);
+                }
+            }
+            // Whoever has told the worker to stop may kill it before it gives up on the coordinator.
+            let is_cut_off = drain_deadline.is_some() && !self.is_connected;
+            // Once the file is kept, it must have each event before that is sent.
+            if (is_cut_off || self.written_at.is_some()) && self.written_at != Some(self.position())
+            {
+                let is_complete = self.write_unsent().await && self.supervisors.running() == 0;
+                if is_complete && is_cut_off {
+                    tracing::info!(
+                        "all results are on disk for the next start of this worker; waiting for a coordinator to send them now"
+                    );
+                }
+            }
+            self.flush();
+            // If nothing runs and everything was reported, the worker can exit without a coordinator.
+            self.must_exit |=
+                drain_deadline.is_some() && !self.is_connected && self.session.is_idle();
+            if self.must_exit {
+                return Ok(WorkerEnd::Drained);
+            }
+        }
+    }
+
+    /// See [`Agent::written_at`].
+    fn position(&self) -> (u64, usize) {
+        (self.session.next_sequence(), self.supervisors.running())
+    }
+
+    /// Writes the file of unsent results, or removes it if all attempts are reported. Returns whether it exists.
+    async fn write_unsent(&mut self) -> bool {
+        let unsent = (!self.session.status().attempts.is_empty()).then(|| Unsent {
+            info: self.info.clone(),
+            events: self.session.unsent_events(),
+            reports: self.reports.with(|reports| reports.clone()),
+            attempts: self.supervisors.unsent(),
+        });
+        // That may take long, and a connected worker must send its heartbeats.
+        let (file, syncs_all) = (self.unsent_file.clone(), !self.is_connected);
+        self.written_at = Some(self.position());
+        let replace = move || file.replace(unsent.as_ref(), syncs_all);
+        tokio::task::spawn_blocking(replace).await.unwrap_or(false)
+    }
+
+    /// Sends a heartbeat at once if they have changed.
+    fn report_troubles(&mut self) {
+        let troubles = self.health.troubles();
+        if troubles != self.troubles {
+            health::log_changes(&self.troubles, &troubles);
+            self.troubles = troubles;
+            self.step(SessionInput::Changed);
+        }
+    }
+
+    fn handle_link_event(&mut self, event: LinkEvent) -> Result<(), WorkerError> {
+        match event {
+            LinkEvent::Connected => {
+                (self.is_connected, self.was_connected) = (true, true);
+                self.step(SessionInput::Connected);
+            }
+            LinkEvent::Order(order) if *order == Order::Stay => {
+                self.lifetime.keep(self.clock.now())
+            }
+            LinkEvent::Order(order) => match *order {
+                Order::RaiseLimits { id, limits } => self.supervisors.raise_limits(id, limits),
+                Order::Discard { id } => {
+                    let inputs = self.supervisors.discard(id);
+                    self.step_all(inputs);
+                }
+                order => {
+                    if let Order::StopAfterFailure { id } = order {
+                        self.supervisors.note_failure(id);
+                    }
+                    if let Order::Stop { id, save: false } = order
+                        && self.adopted.remove(&id)
+                    {
+                        tracing::warn!(trial = ?id.trial, "the results that an earlier worker has left are not used: the trial was stopped, or given to another worker");
+                    }
+                    self.step(SessionInput::Order(order));
+                }
+            },
+            LinkEvent::Disconnected => {
+                self.is_connected = false;
+                self.event_queue.clear();
+                self.step(SessionInput::Disconnected);
+            }
+            LinkEvent::Refused { reason } if !self.was_connected => {
+                return Err(WorkerError::Refused(reason));
+            }
+            LinkEvent::Refused { reason } => {
+                tracing::warn!(reason, "the coordinator refuses this worker; trying again");
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_slot_events(&mut self, (slot, events): SlotEvents) {
+        for event in events {
+            let inputs = self.supervisors.handle_event(slot, event);
+            self.step_all(inputs);
+        }
+    }
+
+    fn step_all(&mut self, inputs: Vec<SessionInput>) {
+        for input in inputs {
+            self.step(input);
+        }
+    }
+
+    /// Passes an input to the state machine and carries out its actions. These may cause further inputs, which are handled in the same way.
+    fn step(&mut self, input: SessionInput) {
+        if !matches!(input, SessionInput::Tick) {
+            tracing::trace!(?input, "input of the session");
+        }
+        for action in self.session.step(self.clock.now(), input) {
+            let inputs = match action {
+                SessionAction::Send(events) => {
+                    self.queue_events(events);
+                    vec![]
+                }
+                SessionAction::Heartbeat(mut status) => {
+                    let disk_error = self.disk_error.borrow().clone();
+                    status.disk_full = disk_error.is_some();
+                    status.disk_error = disk_error.unwrap_or_default();
+                    status.job_time = self.lifetime.job_time(self.clock.now());
+                    status.troubles.clone_from(&self.troubles);
+                    self.supervisors.describe(&mut status);
+                    self.link.send_heartbeat(status);
+                    vec![]
+                }
+                SessionAction::Begin { slot, order } => self.supervisors.begin(slot, order),
+                SessionAction::End { slot, id, save } => self.supervisors.end(slot, id, save),
+                SessionAction::Kill { slot, id } => self.supervisors.kill(slot, id),
+                SessionAction::Meet { slot, id, peers } => {
+                    self.supervisors.meet(slot, id, peers);
+                    vec![]
+                }
+                SessionAction::CollectStacks { slot, id, request } => {
+                    let stacks = self.supervisors.stacks(slot, id);
+                    self.link.send_stacks(async move {
+                        let processes = stacks.await.unwrap_or_default();
+                        StacksReply {
+                            id,
+                            request,
+                            processes,
+                        }
+                    });
+                    vec![]
+                }
+                SessionAction::UploadAgain { id, chunks } => {
+                    self.supervisors.upload_again(id, chunks);
+                    vec![]
+                }
+                SessionAction::Exit => {
+                    self.must_exit = true;
+                    vec![]
+                }
+            };
+            self.step_all(inputs);
+        }
+    }
+
+    /// Queues events for the coordinator. Attempts whose end is among them report nothing more.
+    fn queue_events(&mut self, events: Vec<(u64, WorkerEvent)>) {
+        let is_end = |event: &WorkerEvent| matches!(event, WorkerEvent::Ended { .. });
+        let ended = events.iter().filter(|(_, event)| is_end(event));
+        let ended: Vec<_> = ended.filter_map(|(_, event)| event.attempt()).collect();
+        self.reports.with(|reports| {
+            self.event_queue.push(events, reports);
+            ended.into_iter().for_each(|id| reports.end(id));
+        });
+    }
+
+    /// Sends metrics and log lines, and the events that do not have to wait for them.
+    fn flush(&mut self) {
+        self.reports.flush();
+        let job_time = self.lifetime.job_time(self.clock.now());
+        self.link.set_status(WorkerStatus {
+            job_time,
+            troubles: self.troubles.clone(),
+            ..self.session.status()
+        });
+        let checkpoints = self.session.unacknowledged_checkpoints();
+        let blobs = checkpoints.flat_map(|(_, checkpoint)| checkpoint.blobs());
+        self.checkpoint_blobs.replace(blobs.map(|blob| blob.digest));
+        while self.link.has_room() {
+            let events = self
+                .reports
+                .with(|reports| self.event_queue.release(reports));
+            if events.is_empty() {
+                return;
+            }
+            tracing::trace!(?events, "events sent");
+            self.link.send_events(events);
+        }
+    }
+
+    /// Disconnects and ends all processes.
+    async fn shut_down(self) {
+        self.health.stop();
+        // If this times out, the coordinator sees the stream end.
+        let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, self.link.leave()).await;
+        drop(self.supervisors);
+        for task in self.slot_tasks {
+            if let Err(error) = task.await {
+                tracing::error!(%error, "the task of a slot failed");
+            }
+        }
+    }
+}

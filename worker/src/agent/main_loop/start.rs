@@ -1,0 +1,164 @@
+//! Creates the agent, and starts its tasks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bonfire_domain::order::{SlotInfo, WorkerInfo, WorkerStatus};
+use bonfire_domain::session::{Session, SessionConfig};
+use tokio::sync::{mpsc, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Agent, Inputs};
+use crate::agent::blobs::fetcher::BlobFetcher;
+use crate::agent::blobs::watch::watch_disk;
+use crate::agent::error::WorkerError;
+use crate::agent::folder::DataFolder;
+use crate::agent::health::{self, Health};
+use crate::agent::link::event_queue::EventQueue;
+use crate::agent::link::{Link, SharedReports};
+use crate::agent::load::{Host, Loader};
+use crate::agent::proxy::Proxy;
+use crate::agent::slot::{SlotConfig, Spawner};
+use crate::agent::supervisor::SlotSupervisors;
+use crate::agent::unsent::Unsent;
+use crate::config::WorkerConfig;
+use crate::gpus::Gpu;
+use crate::machine;
+use crate::machine::address::AddressFinder;
+use crate::machine::clock::Clock;
+
+/// Maximum number of messages of each kind that wait for the main loop.
+const QUEUE_MAX: usize = 64;
+
+impl Agent {
+    pub(super) fn start(
+        config: &WorkerConfig,
+        info: WorkerInfo,
+        folder: &mut DataFolder,
+        gpus: Vec<Gpu>,
+        health: Health,
+    ) -> Result<(Agent, Inputs), WorkerError> {
+        let worker = info.worker;
+        // Only now, so that a start that fails early keeps the id that the coordinator knows.
+        let replaces = folder.replace_owner(worker)?.filter(|id| *id != worker);
+        let (cache, health) = (folder.cache.clone(), Arc::new(health));
+        let seed = worker.0;
+        let slots: Arc<[SlotInfo]> = info.slots.clone().into();
+        let count = u16::try_from(slots.len()).unwrap_or(u16::MAX);
+        tracing::info!(worker = %worker, name = info.name, slots = count, numerics = info.numerics, "worker starts");
+        let heartbeat_ms = u64::try_from(config.heartbeat.as_millis()).unwrap_or(u64::MAX);
+        let session = Session::new(SessionConfig {
+            heartbeat_ms,
+            replaces,
+            ..SessionConfig::new(worker, count)
+        });
+        let (clock, lifetime) = (Clock::start(), config.lifetime());
+        let link = Link::start(
+            config.coordinators.clone(),
+            config.address_file.clone(),
+            config.token.clone(),
+            info.clone(),
+            WorkerStatus {
+                job_time: lifetime.job_time(clock.now()),
+                troubles: health.troubles(),
+                ..session.status()
+            },
+            seed,
+        );
+        let reports = SharedReports::new(config.report_bytes_max);
+        let report_task = tokio::spawn(
+            reports
+                .clone()
+                .run(link.upstream.clone(), seed.rotate_left(17)),
+        );
+        let (request_sender, loader_requests) = mpsc::channel(QUEUE_MAX);
+        let checkpoint_blobs = cache.pin([]);
+        let (disk_sender, disk_error) = watch::channel(None);
+        let data_dir = config.data_dir.clone();
+        tokio::spawn(watch_disk(data_dir, cache.clone(), disk_sender));
+        let fetcher = BlobFetcher::new(cache, link.upstream.clone(), seed.rotate_left(31));
+        let cleanup_task = tokio::spawn(fetcher.clone().delete_unused());
+        let cores = config.executor.cores.unwrap_or_else(machine::cores);
+        let host = Host {
+            spool: folder.spool.clone(),
+            slots: Arc::clone(&slots),
+            gpus: gpus.into(),
+            cores,
+            runs_programs: config.programs,
+            worker,
+            encrypts: config.token.authority().is_some(),
+            address: AddressFinder {
+                configured: config.address.clone(),
+                coordinators: config.coordinators.clone(),
+            },
+            ports: config.ports,
+            proxy: match config.programs {
+                true => Some(Proxy::start(link.upstream.clone()).map_err(WorkerError::Start)?),
+                false => None,
+            },
+        };
+        let loader = Loader::new(fetcher, host, request_sender);
+        let (event_sender, slot_events) = mpsc::channel(QUEUE_MAX);
+        let (result_sender, task_results) = mpsc::channel(QUEUE_MAX);
+        let spawner =
+            Spawner::start(tokio::runtime::Handle::current()).map_err(WorkerError::Start)?;
+        let threads = machine::threads(cores, &slots, &slots[..1]);
+        let slot_config = SlotConfig::new(&config.executor, threads);
+        let (order_senders, slot_tasks) = spawner.start_slots(count, &slot_config, &event_sender);
+        let agent = Agent {
+            clock,
+            session,
+            lifetime,
+            link,
+            checkpoint_blobs,
+            supervisors: SlotSupervisors::new(
+                order_senders,
+                loader,
+                reports.clone(),
+                result_sender,
+                Arc::clone(&health),
+                info.name.clone(),
+            ),
+            info,
+            unsent_file: folder.unsent_file.clone(),
+            written_at: None,
+            adopted: BTreeSet::new(),
+            reports,
+            event_queue: EventQueue::default(),
+            slot_tasks,
+            disk_error,
+            troubles: health.troubles(),
+            health,
+            _report_task: AbortOnDropHandle::new(report_task),
+            _cleanup_task: AbortOnDropHandle::new(cleanup_task),
+            is_connected: false,
+            was_connected: false,
+            must_exit: false,
+            joins_again: false,
+        };
+        health::log_changes(&[], &agent.troubles);
+        let inputs = Inputs {
+            slot_events,
+            task_results,
+            loader_requests,
+        };
+        Ok((agent, inputs))
+    }
+
+    /// Takes over the results of an earlier worker.
+    pub(super) fn adopt(&mut self, unsent: Unsent) {
+        tracing::info!("first sending the results that an earlier worker in this folder has left");
+        self.joins_again = true;
+        self.reports.with(|reports| *reports = unsent.reports);
+        let attempts = unsent.attempts.iter().map(|one| (one.slot, one.id));
+        let now = self.clock.now();
+        self.session.finish_earlier(now, unsent.events, attempts);
+        self.adopted.extend(self.session.status().attempts);
+        self.written_at = Some(self.position());
+        for attempt in unsent.attempts {
+            let inputs = self.supervisors.adopt(attempt);
+            self.step_all(inputs);
+        }
+        self.flush();
+    }
+}

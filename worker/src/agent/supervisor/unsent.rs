@@ -1,0 +1,88 @@
+//! Describes what the attempts still have to upload, so that a later process can do it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::fault::{AttemptEnd, LostCause};
+use bonfire_domain::session::SessionInput;
+use bonfire_domain::{AttemptId, Slot};
+use serde::{Deserialize, Serialize};
+
+use super::SlotSupervisors;
+use super::attempt::ActiveAttempt;
+use super::health::Diagnosis;
+use crate::agent::keep::FilesToKeep;
+use crate::protocol::frames::WrittenCheckpoint;
+
+/// An attempt whose end is not reported yet. See [`ActiveAttempt`] for the fields.
+#[derive(Serialize, Deserialize)]
+pub(in crate::agent) struct UnsentAttempt {
+    pub slot: Slot,
+    pub id: AttemptId,
+    spool: Option<PathBuf>,
+    uploads: Vec<WrittenCheckpoint>,
+    keep: Option<FilesToKeep>,
+    published: Vec<Checkpoint>,
+    late_values: BTreeMap<u64, f64>,
+    lost_checkpoint: Option<String>,
+    log_prefix: String,
+    end: AttemptEnd,
+}
+
+impl SlotSupervisors {
+    /// The number of attempts whose executor may still write something.
+    pub(in crate::agent) fn running(&self) -> usize {
+        self.attempts().filter(|one| one.end.is_none()).count()
+    }
+
+    /// The attempts as they would be if the worker ended now.
+    pub(in crate::agent) fn unsent(&self) -> Vec<UnsentAttempt> {
+        let slots = (0..).map(Slot).zip(&self.supervisors);
+        let attempts = slots.filter_map(|(slot, one)| Some((slot, one.attempt.as_ref()?)));
+        let describe = |(slot, attempt): (Slot, &ActiveAttempt)| {
+            let uploading = attempt.uploading.iter().map(|(written, _)| written);
+            let keeping = attempt.keeping.as_ref().map(|(files, _)| files);
+            let lost = AttemptEnd::Lost(LostCause::WorkerGone);
+            UnsentAttempt {
+                slot,
+                id: attempt.id,
+                spool: attempt.spool.clone(),
+                uploads: uploading.chain(&attempt.uploads).cloned().collect(),
+                keep: keeping.or(attempt.keep.as_ref()).cloned(),
+                published: attempt.published.clone(),
+                late_values: attempt.late_values.clone(),
+                lost_checkpoint: attempt.progress.lost_checkpoint.clone(),
+                log_prefix: attempt.log_prefix.clone(),
+                end: attempt.end.clone().unwrap_or(lost),
+            }
+        };
+        attempts.map(describe).collect()
+    }
+
+    /// Keeps the working directories of the attempts from being deleted when the worker ends.
+    pub(in crate::agent) fn leave_folders(&mut self) {
+        let attempts = self.supervisors.iter_mut().flat_map(|one| &mut one.attempt);
+        attempts.for_each(|attempt| std::mem::forget(attempt.folder.take()));
+    }
+
+    /// Starts the uploads of an attempt of an earlier process. Its end is reported after them.
+    pub(in crate::agent) fn adopt(&mut self, unsent: UnsentAttempt) -> Vec<SessionInput> {
+        let mut attempt = ActiveAttempt {
+            spool: unsent.spool,
+            uploads: unsent.uploads.into(),
+            keep: unsent.keep,
+            published: unsent.published,
+            late_values: unsent.late_values,
+            end: Some(unsent.end),
+            // The machine's state today says nothing about a failure back then.
+            diagnosis: Diagnosis::Done,
+            ..ActiveAttempt::new(unsent.id, unsent.log_prefix)
+        };
+        attempt.progress.lost_checkpoint = unsent.lost_checkpoint;
+        if let Some(supervisor) = self.supervisors.get_mut(usize::from(unsent.slot.0)) {
+            supervisor.attempt = Some(attempt);
+        }
+        self.advance(unsent.slot)
+    }
+}

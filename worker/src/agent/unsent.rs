@@ -1,0 +1,87 @@
+//! Results that a worker could not send before it ended. The next worker in its folder sends them under the same id, leaves, and then joins
+//! as a new one. To the coordinator, that is a worker that has reconnected.
+//!
+//! They are described in a file, which must have every event that was sent: the next worker would give other events the same numbers.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::Digest;
+use bonfire_domain::order::WorkerInfo;
+use bonfire_domain::session::UnsentEvents;
+use bonfire_proto::Token;
+use serde::{Deserialize, Serialize};
+
+use super::link::reports::Reports;
+use super::supervisor::UnsentAttempt;
+
+/// Raise it when a type in [`Unsent`] changes.
+const FORMAT: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Unsent {
+    pub info: WorkerInfo,
+    pub events: UnsentEvents,
+    pub reports: Reports,
+    pub attempts: Vec<UnsentAttempt>,
+}
+
+/// The file with the [`Unsent`] of a data folder.
+#[derive(Clone)]
+pub(super) struct UnsentFile {
+    path: PathBuf,
+    /// Its first bytes. They differ with the token, since trials of another fleet have the same ids, and with the folder, since it has
+    /// absolute paths.
+    header: Digest,
+}
+
+impl UnsentFile {
+    pub fn new(spool: &Path, token: &Token) -> UnsentFile {
+        let header = format!("{FORMAT} {} {}", token.expose(), spool.display());
+        UnsentFile {
+            path: spool.join("unsent"),
+            header: Digest::of(header.as_bytes()),
+        }
+    }
+
+    /// `None` if there is no file, or after a warning that it cannot be used.
+    pub fn read(&self) -> Option<Unsent> {
+        let bytes = fs::read(&self.path).ok()?;
+        let body = bytes.strip_prefix(self.header.0.as_slice());
+        let unsent = body.and_then(|body| postcard::from_bytes(body).ok());
+        if unsent.is_none() {
+            tracing::warn!(
+                "an earlier worker in this folder has left results, but it had another token, path or version; \
+                 they are deleted, and its trials continue from their last stored checkpoints"
+            );
+        }
+        unsent
+    }
+
+    /// Writes or removes the file, and returns whether it exists. `syncs_all`: the files that it names must outlast a loss of power, too.
+    pub fn replace(&self, unsent: Option<&Unsent>, syncs_all: bool) -> bool {
+        match unsent.map(|unsent| self.write(unsent, syncs_all)) {
+            Some(Ok(())) => return true,
+            Some(Err(error)) => {
+                tracing::warn!(%error, "cannot keep the unsent results for the next start of this worker")
+            }
+            None => {}
+        }
+        // If the folder cannot be changed, no worker starts in it.
+        let _ = fs::remove_file(&self.path);
+        false
+    }
+
+    fn write(&self, unsent: &Unsent, syncs_all: bool) -> io::Result<()> {
+        let bytes = postcard::to_extend(unsent, self.header.0.to_vec());
+        let part = self.path.with_extension("part");
+        fs::write(&part, bytes.map_err(io::Error::other)?)?;
+        match syncs_all {
+            true => nix::unistd::syncfs(File::open(&part)?)?,
+            false => File::open(&part)?.sync_all()?,
+        }
+        fs::rename(part, &self.path)?;
+        File::open(self.path.with_file_name("."))?.sync_all()
+    }
+}
