@@ -7,7 +7,7 @@ use bonfire_client::sweep::{origin, own};
 use bonfire_client::{Error, REFIT_OF, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::admit::Notices;
-use bonfire_domain::spec::{Notify, Period, Spec, is_hidden_address};
+use bonfire_domain::spec::{ModelSpec, Notify, Period, Spec, SplitBy, is_hidden_address};
 use bonfire_domain::view::TrialDocument;
 
 use crate::args::{Global, RefitTrial};
@@ -20,6 +20,8 @@ use crate::sweep::run;
 const SUFFIX: &str = "-refit";
 /// Maximum length of a spec's name.
 const NAME_MAX: usize = 64;
+/// When the learning rates of their rounds add up to this, trees have learnt 98 % of a level.
+const LEVEL_RATE_SUM: f64 = 4.0;
 
 /// # Errors
 /// The trial has no built-in or custom model, no best checkpoint, or has used all rows already; or the fleet's refusal.
@@ -29,8 +31,17 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
         own::check(fleet, &args.trial).await?;
         let best = documents::checkpoint(fleet, &args.trial, !args.trial.contains('@')).await?;
         let trial = documents::trial(fleet, &best.trial).await?;
+        let spec = spec_of(&trial)?;
+        // No number of epochs suits all networks.
+        if follows_time(&spec) && !spec.model.is_trees() && 2 * best.epoch < u64::from(spec.train.epochs) {
+            notices(&[format!(
+                "{} was best after only {}. If the label's level changed within the validation rows, that is too few to learn it: use trees, or run the spec with data.split: {{ by: none }} and more epochs",
+                best.trial,
+                text::count(best.epoch, "epoch")
+            )]);
+        }
         let submission = Submission {
-            spec: on_all_rows(spec_of(&trial)?, &best.trial, best.epoch),
+            spec: on_all_rows(spec, &best.trial, best.epoch),
             dataset: trial.dataset.as_deref().and_then(Digest::parse),
             valid: None,
             origin: origin::of(Path::new(".")),
@@ -40,6 +51,13 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
         if let Some(parent) = &trial.row.parent {
             notices(&[format!("{} was forked from {parent}; the new trial uses the last parameters from its first epoch on",
                 best.trial
+            )]);
+        }
+        if u64::from(submission.spec.train.epochs) > best.epoch.max(1) {
+            notices(&[format!(
+                "{} was best after {}, which is too few to learn the level of the newest rows, so the new trial trains longer",
+                best.trial,
+                text::count(best.epoch, "round")
             )]);
         }
         if let Some((sweep, _)) = best.trial.rsplit_once('/') {
@@ -81,8 +99,13 @@ fn spec_of(trial: &TrialDocument) -> Result<Spec, Error> {
     }
 }
 
-/// The spec that trains `trial` again on all rows, up to the epoch of its best checkpoint.
+/// The spec that trains `trial` again on all rows, up to the epoch of its best checkpoint or [`rounds_to_follow_time`].
 pub fn on_all_rows(mut spec: Spec, trial: &str, epoch: u64) -> Spec {
+    let epoch = epoch.max(rounds_to_follow_time(&spec).unwrap_or(0));
+    // A tree without the time would take the month for it, and predict old levels for later months.
+    if let (true, ModelSpec::Trees(trees)) = (follows_time(&spec), &mut spec.model) {
+        trees.column_share = 1.0;
+    }
     spec.remove_split();
     spec.name.truncate(NAME_MAX - SUFFIX.len());
     spec.name.push_str(SUFFIX);
@@ -97,6 +120,24 @@ pub fn on_all_rows(mut spec: Spec, trial: &str, epoch: u64) -> Spec {
         tracking.notify = Notify::default();
     }
     spec
+}
+
+/// The rounds that trees need at least if the time of their split is a feature. If the label's level changes within the validation rows,
+/// the best round there is an early one, at which the trees have learnt little of any level.
+fn rounds_to_follow_time(spec: &Spec) -> Option<u64> {
+    let ModelSpec::Trees(trees) = &spec.model else {
+        return None;
+    };
+    let rounds = (LEVEL_RATE_SUM / trees.learning_rate).ceil() as u64;
+    follows_time(spec).then(|| rounds.min(spec.train.epochs.into()))
+}
+
+/// Whether the rows are split by a time that is also a feature.
+fn follows_time(spec: &Spec) -> bool {
+    spec.data.as_ref().is_some_and(|data| {
+        let time = data.split.column.as_ref();
+        data.split.by == SplitBy::Time && time.is_some_and(|time| data.features.contains(time))
+    })
 }
 
 /// What a user can do next with the best trial of a sweep, as descriptions and commands.
