@@ -161,6 +161,7 @@ def test_the_advice_of_init_follows_trends_and_seasons_as_lightgbm_does(case, se
     spec.write_text(spec.read_text().split("\nsearch:")[0])
     done = case.attempt("run", spec.name, *flags, f"--set=train.epochs={boosting.ROUNDS}")
     assert done.returncode == 0 and not advice(done.stderr), done.stderr
+    assert ("at the turn of a year" in done.stderr) == table.has_trend
     trial = case.json("trial", "refit", "best")["best"]["trial"]
     predicted, notes, description = predict(case, trial, table.written(table.new), {"time": table.numbers()})
     assert "month" in [one["part"] for one in description["preprocessing"][0]["parts"]]
@@ -212,6 +213,67 @@ def test_dates_with_and_without_separators_are_the_same(case, form):
     compact = case.write("compact", rows.assign(day=days.strftime("%Y%m%d")))
     for file in [compact, case.write("iso", rows), "typed.parquet"]:
         assert case.json("evaluate", trial, file)["metrics"]["rmse"] < 0.01, file
+
+
+@pytest.mark.parametrize("form", ["%Y%m%d", "%Y-%m-%d"])
+def test_a_number_that_is_no_date_is_missing(case, form):
+    days = pd.date_range("2024-01-01", periods=200)
+    rows = pd.DataFrame({"day": days.strftime(form), "x": 1.0, "label": np.arange(200.0)})
+    trial = train(case, rows, data__dates=["day"], train__epochs=5)
+    notes = case.attempt(
+        "predict", trial, case.write("new", rows[:4].assign(day=["20240230", "0", "", "20240101"])), "p.csv"
+    )
+    assert "such as 20240230 are no dates, and count as missing" in notes.stderr
+    impossible, zero, missing, first = pd.read_csv(case.folder / "p.csv")["prediction"]
+    assert impossible == zero == missing != first
+
+
+def test_each_row_of_a_split_by_time_needs_a_date(case):
+    days = [0, *pd.date_range("2024-01-01", periods=200).strftime("%Y%m%d").astype(int)]
+    rows = case.write("rows", pd.DataFrame({"day": days, "x": 1.0, "label": np.arange(201.0)}))
+    case.spec["data"] = {"dataset": rows, "label": "label", "split": {"by": "time", "column": "day"}}
+    done = case.attempt(*case.run_command(data__dates_version=2))
+    assert done.returncode == 2 and "but 0 is none" in done.stderr, done.stderr
+
+
+def test_the_order_of_day_and_month_is_that_of_the_own_file(case):
+    days = pd.date_range("2021-01-01", periods=400)
+    rows = pd.DataFrame({"day": days, "label": days.month + 0.5})
+    for form, month in [("%d/%m/%Y", 3), ("%m/%d/%Y", 1)]:
+        trial = train(case, rows.assign(day=days.strftime(form)), model__learning_rate=0.5)
+        case.text("predict", trial, case.write("new", pd.DataFrame({"day": ["01/03/2021"]})), f"{month}.csv")
+        assert pd.read_csv(case.folder / f"{month}.csv")["prediction"][0] == pytest.approx(month + 0.5, abs=0.3)
+    assert case.attempt("run", "spec.yaml", "--resume", "--set=model.learning_rate=0.5").returncode == 0
+    trial = train(case, rows, train__epochs=1)
+    notes = case.attempt("predict", trial, case.write("new", pd.DataFrame({"day": ["01/03/2021"]})), "iso.csv").stderr
+    assert "day/month/year, as in the first import" in notes, notes
+
+
+def test_a_refit_learns_a_level_that_begins_in_the_validation_rows(case):
+    days = pd.date_range("2024-01-01", periods=320).repeat(4)
+    level = np.interp(np.arange(len(days)), [0, 950, 1000, 1280], [100, 160, 110, 110])
+    rows = pd.DataFrame({"day": days, "label": level + np.random.default_rng(0).normal(0, 2, len(days))})
+    split = {"by": "time", "column": "day"}
+    trial = train(case, rows[:1200], data__split=split, data__features=["day"], train__epochs=60)
+    done = case.attempt("trial", "refit", trial)
+    assert "trains longer" in done.stderr, done.stderr
+    assert case.json("evaluate", "best", case.write("new", rows[1200:]))["metrics"]["rmse"] < 3
+
+
+def test_init_keeps_the_time_if_only_the_newest_rows_differ(case):
+    days, rng = pd.date_range("2022-01-01", periods=900).repeat(2), np.random.default_rng(0)
+    is_yes = rng.random(len(days)) < np.where(np.arange(len(days)) < 1650, 0.3, 0.7)
+    rows = pd.DataFrame({"day": days, "x": rng.random(len(days)), "label": np.where(is_yes, "yes", "no")})
+    flags = advice(case.attempt("init", case.write("rows", rows), "--label", "label").stderr)
+    assert flags[1:] == ['--set=data.features=["*", day]']
+
+
+def test_init_advises_the_date_of_the_rows_among_several(case):
+    days = pd.Series(pd.date_range("2024-01-01", periods=200))
+    apart = pd.to_timedelta(np.random.default_rng(0).integers(0, 500, len(days)), unit="D")
+    rows = pd.DataFrame({"joined": days - apart, "ordered": days, "ends": days + apart, "label": days.dt.day + 0.5})
+    notes = case.attempt("init", case.write("rows", rows), "--label", "label").stderr
+    assert "column: ordered }" in notes and '"joined"' in notes and '"ends"' in notes, notes
 
 
 def test_codes_that_look_like_dates_get_a_note(case):

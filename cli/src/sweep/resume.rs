@@ -211,6 +211,12 @@ async fn compare(
                     new.drop.clone_from(&old.drop);
                 }
             }
+            if let (Some(old), Some(new)) = (&spec.data, &mut wanted.data)
+                && old.reading.day_first == Some(!manifest.day_first)
+            {
+                // This is set when the same rows were first imported from a source with the other order.
+                new.reading.day_first.get_or_insert(!manifest.day_first);
+            }
             let version = manifest.version;
             manifests.insert(version, manifest);
             (wanted, Some(version))

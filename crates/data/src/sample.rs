@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use bonfire_spec::BatchTarget;
 use bonfire_spec::batch::mark;
-use bonfire_spec::dataset::{DatasetManifest, OutputShape, order_classes};
+use bonfire_spec::dataset::{DatasetManifest, OutputShape, days_of_digits, order_classes};
+use bonfire_spec::meaning::Accepted;
 use bonfire_spec::spec::{ColumnKind, Task};
 use rayon::prelude::*;
 
@@ -26,6 +27,11 @@ const TEXTS: u64 = 5_000;
 /// Labels have a trend if the mean of the older half is this many standard deviations, and standard errors, from that of all rows.
 const TREND_DEVIATIONS_MIN: f64 = 0.05;
 const TREND_ERRORS_MIN: f64 = 4.0;
+/// They also have one if the mean of the newest of this many parts is this many standard deviations from that of comparable rows.
+const NEWEST_ONE_IN: usize = 10;
+const SHIFT_DEVIATIONS_MIN: f64 = 0.4;
+/// Rows are comparable if they are up to so many days further into an earlier year. In one calendar year, these are its first rows.
+const SEASON_SLACK_DAYS: f64 = 40.0;
 /// The number of classes whose shares are compared for that.
 const TREND_CLASSES_MAX: usize = 100;
 
@@ -171,7 +177,8 @@ impl RowSample {
         })
     }
 
-    /// Whether the labels of the newer half of the rows differ from those of the older half, clearly and by more than chance.
+    /// Whether the labels of the newer half of the rows differ from those of the older half, or those of the newest rows from earlier ones,
+    /// clearly and by more than chance.
     pub fn has_trend(&self, labels: &SampleLabels, time: &str) -> bool {
         let Some(Values::Numbers(times)) = self.column(time) else {
             return false;
@@ -181,6 +188,7 @@ impl RowSample {
         let mut order = Vec::from_iter(rows.map(|(i, row)| (times.value(*row), mark(i as u64), i)));
         // Rows with the same time are shuffled, because a table may be sorted by its label.
         order.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
+        let (newest, comparable) = newest_and_comparable(&order);
         let differs = |value: &dyn Fn(usize) -> f64| {
             let (mut all, mut old) = (Moments::default(), Moments::default());
             for (position, (_, _, i)) in order.iter().enumerate() {
@@ -190,7 +198,13 @@ impl RowSample {
                 }
             }
             let by_chance = TREND_ERRORS_MIN / (order.len() as f64).sqrt();
+            let mean =
+                |rows: &[usize]| rows.iter().map(|i| value(*i)).sum::<f64>() / rows.len() as f64;
+            let shift_by_chance = TREND_ERRORS_MIN
+                * (1.0 / newest.len() as f64 + 1.0 / comparable.len() as f64).sqrt();
             (old.mean - all.mean).abs() > all.std() * by_chance.max(TREND_DEVIATIONS_MIN)
+                || (mean(&newest) - mean(&comparable)).abs()
+                    > all.std() * shift_by_chance.max(SHIFT_DEVIATIONS_MIN)
         };
         match &labels.target {
             BatchTarget::Values(values) => differs(&|i| f64::from(values[i])),
@@ -227,4 +241,24 @@ impl RowSample {
         };
         features.iter().copied().filter(is_leak).collect()
     }
+}
+
+/// The newest rows, and the earlier ones from the same season. If there are none of that season, all earlier ones.
+///
+/// - `order`: the time and, last, the index of each row, sorted.
+fn newest_and_comparable(order: &[(f64, u64, usize)]) -> (Vec<usize>, Vec<usize>) {
+    let (earlier, newest) = order.split_at(order.len() - order.len() / NEWEST_ONE_IN);
+    let (Some((first, ..)), Some((last, ..))) = (newest.first(), newest.last()) else {
+        return Default::default();
+    };
+    let per_day = Accepted::new("", 0.0, Some((*first, *last))).date(86_400.0);
+    let day = |x: f64| days_of_digits(x).unwrap_or(x / per_day);
+    let season_days = day(*last) - day(*first) + SEASON_SLACK_DAYS;
+    let is_in_season =
+        |row: &&(f64, u64, usize)| (day(row.0) - day(*first)).rem_euclid(365.25) <= season_days;
+    let mut comparable = Vec::from_iter(earlier.iter().filter(is_in_season).map(|row| row.2));
+    if comparable.is_empty() {
+        comparable.extend(earlier.iter().map(|row| row.2));
+    }
+    (newest.iter().map(|row| row.2).collect(), comparable)
 }

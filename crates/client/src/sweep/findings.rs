@@ -143,6 +143,7 @@ pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample)
         completed: data,
         columns,
         rows,
+        is_for_trees: spec.model.is_trees(),
     };
     let has_trend = |time: &str| labels.iter().any(|labels| sample.has_trend(labels, time));
     notes.extend(times.notes(&leaks, &has_trend));

@@ -90,7 +90,13 @@ pub async fn prepare(
                 name: &name,
             };
             let check = |m: &DatasetManifest| file.check_columns(&m.columns, Rows::All(m.rows));
-            old_rows::import(client, file, import, check).await?
+            let (name, manifest) = old_rows::import(client, file, import, check).await?;
+            if let Some(data) = spec.data.as_mut().filter(|_| spec.program.is_none())
+                && data.reading.day_first.is_none()
+            {
+                data.reading.day_first = own_order(client, file, source, &manifest).await?;
+            }
+            (name, manifest)
         }
         SpecRows::Registered { name, version } => {
             let manifest =
@@ -135,6 +141,27 @@ pub async fn prepare(
         origin,
         notices: admitted.notices,
         findings,
+    })
+}
+
+/// Whether the dates of a source begin with the day, if the fleet says otherwise. It keeps only the description of the first source with
+/// these rows, and a model would expect new rows as they are written there.
+async fn own_order(
+    client: &Client,
+    file: &SpecFile,
+    source: &Path,
+    read: &DatasetManifest,
+) -> Result<Option<bool>, Error> {
+    let stored = documents::manifest(&client.fleet, read.version).await?;
+    Ok(match (read.day_first, stored.day_first) {
+        (true, false) => Some(true),
+        // Its dates may also have no such order, like 2024-01-31.
+        (false, true) => {
+            bonfire_data::peek(source, &file.import_options())?
+                .date_settings
+                .day_first
+        }
+        _ => None,
     })
 }
 

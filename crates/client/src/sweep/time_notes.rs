@@ -10,6 +10,8 @@ use bonfire_domain::validate::feature_columns;
 /// Fewer days never have all twelve months, unless they begin in the middle of one.
 const ELEVEN_MONTHS_DAYS: f64 = 334.0;
 const YEAR_DAYS: f64 = 365.0;
+/// A column that is empty in more than one of this many rows is not taken for the time of the rows.
+const EMPTY_ONE_IN: u64 = 10;
 
 pub(super) struct Times<'a> {
     /// As the user has written it.
@@ -19,6 +21,7 @@ pub(super) struct Times<'a> {
     /// With their statistics over `rows` rows.
     pub columns: &'a [Column],
     pub rows: u64,
+    pub is_for_trees: bool,
 }
 
 impl Times<'_> {
@@ -39,6 +42,7 @@ impl Times<'_> {
         let notes = [
             self.random_split(&features, has_trend),
             time.and_then(|time| self.lost_trend(time, has_trend)),
+            time.and_then(|time| self.trend_in_months(time, has_trend)),
             used.clone().find_map(|column| self.plain_numbers(column)),
             self.columns.iter().find_map(|one| self.non_dates(one)),
             used.find_map(|column| self.lost_month(column)),
@@ -46,7 +50,7 @@ impl Times<'_> {
         notes.into_iter().flatten().collect()
     }
 
-    /// A note if rows are split at random, although one of the features has a date for each row.
+    /// A note if rows are split at random, although one of the features has a date for nearly each row.
     fn random_split(
         &self,
         features: &[&Column],
@@ -56,12 +60,32 @@ impl Times<'_> {
         if split.by != SplitBy::Row || self.written.valid.is_some() {
             return None;
         }
-        let can_split = |column: &&&Column| {
+        let has_dates = |column: &&Column| {
             (Accepted::of(column, self.rows).dates.is_some() || column.has_digit_dates())
-                && column.nulls == 0
+                && column.nulls <= self.rows / EMPTY_ONE_IN
                 && column.distinct.is_none_or(|distinct| distinct > 2)
         };
-        let name = &features.iter().find(can_split)?.name;
+        let mut dates = Vec::from_iter(features.iter().copied().filter(has_dates));
+        // Other dates, such as that of a birth or of the end of a contract, mostly have gaps or are further apart.
+        let span = |column: &Column| {
+            self.days(column)
+                .map_or(f64::MAX, |(first, last)| last - first)
+        };
+        dates.sort_by_key(|column| (column.nulls > 0, span(column) as u64));
+        let (time, others) = dates.split_first()?;
+        let name = &time.name;
+        let mut remarks = String::new();
+        // `days` is missing if the first or last number is a placeholder.
+        if time.nulls > 0 || self.days(time).is_none() {
+            remarks += " First fill in or remove the rows without a date.";
+        }
+        if !others.is_empty() {
+            let names = Vec::from_iter(others.iter().map(|other| format!("{:?}", other.name)));
+            remarks += &format!(
+                " If {} tells when a row was made, use that instead.",
+                names.join(" or ")
+            );
+        }
         let shares = match (split.test > 0.0, split.folds) {
             (true, 0) => format!(
                 ", train: {}, valid: {}, test: {}",
@@ -77,7 +101,7 @@ impl Times<'_> {
             false => " The time itself is then no feature; name it in data.features if the label depends on it, as with trends that differ by product.".to_owned(),
         });
         Some(format!(
-            "column {name:?} has dates, but the rows are split at random. If the model is to predict later rows, validate it on the newest ones: set data.split: {{ by: time, column: {}{shares} }}.{} After the search, bonfire trial refit best learns from the newest rows, too",
+            "column {name:?} has dates, but the rows are split at random. If the model is to predict later rows, validate it on the newest ones: set data.split: {{ by: time, column: {}{shares} }}.{}{remarks} After the search, bonfire trial refit best learns from the newest rows, too",
             quoted(name),
             keep.unwrap_or_default()
         ))
@@ -91,6 +115,16 @@ impl Times<'_> {
             .filter(|_| name != label && has_trend(name))?;
         Some(format!(
             "{label:?} changes over time, but the column of the split, {name:?}, is no feature itself, so the model predicts the average level of the past. To follow the trend, {advice}"
+        ))
+    }
+
+    /// A note if trees get both the time of the split and its month, and the label has a trend. Without the month, they would miss seasons.
+    fn trend_in_months(&self, time: &Column, has_trend: &dyn Fn(&str) -> bool) -> Option<String> {
+        let (data, name) = (self.completed, &time.name);
+        let (label, (first, last)) = (data.label.as_ref()?, self.days(time)?);
+        let has_month = data.date_columns().contains(name) && last - first >= ELEVEN_MONTHS_DAYS;
+        (self.is_for_trees && has_month && data.features.contains(name) && has_trend(name)).then(|| format!(
+            "trees learn a part of the trend of {label:?} from the month, so their predictions may fall back towards an earlier level in later months, most at the turn of a year. Train again as new rows come; if the label depends on no part of the date, data.dates: [] avoids this"
         ))
     }
 
@@ -137,8 +171,7 @@ impl Times<'_> {
     /// A note if numbers are read as dates such as 20240131, although some are none. They may be placeholders, or all may be codes.
     fn non_dates(&self, column: &Column) -> Option<String> {
         let (data, name) = (self.completed, &column.name);
-        let is_read = data.has_dates_version_2() && data.date_columns().contains(name);
-        if !is_read || !column.has_digit_dates() {
+        if !data.reads_digit_dates(column) {
             return None;
         }
         let mut numbers = column.known_numbers().into_iter();
@@ -149,15 +182,20 @@ impl Times<'_> {
         ))
     }
 
-    /// A note if the dates cover twelve months, and yet the month is no feature.
-    fn lost_month(&self, column: &Column) -> Option<String> {
-        let (data, name) = (self.completed, &column.name);
+    /// The first and the last date of a column, in days since 1970.
+    fn days(&self, column: &Column) -> Option<(f64, f64)> {
         let accepted = Accepted::of(column, self.rows);
         let day = |x: f64| match column.has_digit_dates() {
             true => days_of_digits(x),
             false => Some(x / accepted.date(86_400.0)),
         };
-        let (first, last) = (day(column.min?)?, day(column.max?)?);
+        day(column.min?).zip(day(column.max?))
+    }
+
+    /// A note if the dates cover twelve months, and yet the month is no feature.
+    fn lost_month(&self, column: &Column) -> Option<String> {
+        let (data, name) = (self.completed, &column.name);
+        let (first, last) = self.days(column)?;
         let month = |days: f64| {
             let digits = digits_of_days(days) as i64;
             12 * (digits / 10_000) + digits / 100 % 100

@@ -105,18 +105,18 @@ impl SchemaInference {
         Some(&self.columns[*self.indices.get(name)?].dates)
     }
 
-    /// What a model has to know about these dates to compare new rows with them, as settings. That the day comes first is not among it,
-    /// because datasets record that.
+    /// What a model has to know about these dates to compare new rows with them, as settings. There is no order if the columns differ in it.
     fn date_settings(&self) -> Reading {
         let with_dates = |column: &&ColumnProfile| column.has_only_dates();
         let orders = self.columns.iter().filter(with_dates).filter_map(|column| {
             let (format, is_ambiguous) = column.dates.choose(None)?;
             format.is_day_first().filter(|_| !is_ambiguous)
         });
+        let orders = BTreeSet::from_iter(orders);
         let has_zone = |(_, c): &(&String, &ColumnProfile)| c.dates.has_zone && c.dates.others == 0;
         let zoned = self.names.iter().zip(&self.columns).filter(has_zone);
         Reading {
-            day_first: orders.max().filter(|is_day_first| !is_day_first),
+            day_first: orders.first().copied().filter(|_| orders.len() == 1),
             offsets: zoned.map(|(name, _)| name.clone()).collect(),
             ..Reading::default()
         }

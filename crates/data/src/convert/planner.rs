@@ -250,6 +250,16 @@ impl ColumnPlanner<'_> {
                     example.text,
                     format.name()
                 ));
+                if let Some((shifted, local)) = profile
+                    .dates
+                    .shifted
+                    .as_ref()
+                    .zip(profile.dates.local.as_ref())
+                {
+                    note(format!(
+                        "times such as {shifted:?} have an offset, but those such as {local:?} have none and count as UTC; if these are local times, add theirs"
+                    ));
+                }
                 if let Some(time) = &profile.dates.shifted
                     && !self.options.reading.offsets.contains(&plan.name)
                 {

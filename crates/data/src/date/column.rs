@@ -22,7 +22,7 @@ pub(crate) struct DateTexts {
     /// The first time whose offset is not zero.
     pub shifted: Option<String>,
     /// The first date without an offset.
-    local: Option<String>,
+    pub local: Option<String>,
 }
 
 impl DateTexts {
@@ -74,7 +74,8 @@ impl DateTexts {
     /// Notes for new rows with these dates.
     ///
     /// - `training`: how the training rows are written.
-    pub fn notes(&self, column: &str, training: &Reading) -> Vec<String> {
+    /// - `is_order_assumed`: whether its `day_first` is only that of the first source of these rows, and not from the model's spec.
+    pub fn notes(&self, column: &str, training: &Reading, is_order_assumed: bool) -> Vec<String> {
         let mut notes = Vec::new();
         if let Some(((format, is_ambiguous), first)) =
             self.choose(training.day_first).zip(self.first.as_ref())
@@ -84,6 +85,10 @@ impl DateTexts {
             if is_ambiguous {
                 notes.push(format!(
                     "{read}, since the model has no data.day_first; if the day comes first, write them as in 2024-01-31"
+                ));
+            } else if is_order_assumed && self.choose(None).is_some_and(|(_, both)| both) {
+                notes.push(format!(
+                    "{read}, as in the first import of the training rows; the model has no data.day_first, so if the month comes first, write them as in 2024-01-31"
                 ));
             } else if orders.is_some_and(|(new, old)| new != old) {
                 notes.push(format!(
@@ -159,7 +164,7 @@ mod tests {
                 offsets: Vec::from_iter(has_offsets.then(|| "at".to_owned())),
                 ..Reading::default()
             };
-            let notes = column(&[text]).notes("at", &training).concat();
+            let notes = column(&[text]).notes("at", &training, false).concat();
             assert!(notes.contains(expected), "{text}: {notes}");
             assert_eq!(notes.is_empty(), expected.is_empty(), "{text}: {notes}");
         }

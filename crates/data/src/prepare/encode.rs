@@ -272,7 +272,8 @@ impl Encoder {
                 let x = match values {
                     _ if values.is_null(i) => None,
                     Values::Numbers(numbers) if self.converts_dates => {
-                        Some(column.accepted.number(numbers.value(i)).0)
+                        let (meant, _) = column.accepted.number(numbers.value(i));
+                        Some(meant).filter(|x| !column.accepted.is_non_date(*x))
                     }
                     Values::Numbers(numbers) => Some(numbers.value(i)),
                     // A validation dataset may have truth values for 0 and 1.

@@ -251,7 +251,13 @@ impl EncodedRows {
         }
         let numeric =
             (model.columns().into_iter()).filter(|(_, kind)| *kind == ColumnKind::Numeric);
-        let notes = |name: &str| Some(inference.dates(name)?.notes(name, &model.reading));
+        let notes = |name: &str| {
+            Some(
+                inference
+                    .dates(name)?
+                    .notes(name, &model.reading, model.is_order_assumed),
+            )
+        };
         let date_notes = numeric.filter_map(|(name, _)| notes(name));
         let date_notes: Vec<String> = date_notes.flatten().collect();
         let mut plans = inference.finish(&rows, &options)?.plans;
@@ -458,7 +464,7 @@ impl EncodedRows {
                     let read = |x: Option<f64>| {
                         tally.add_missing(x.is_none().into());
                         let x = if are_dates { accepted.date(x?) } else { x? };
-                        Some(tally.add_number(x, accepted, margin, 1))
+                        tally.add_number(x, accepted, margin, 1)
                     };
                     arrays[*column] = Arc::new(numbers.iter().map(read).collect::<Float64Array>());
                 }

@@ -33,7 +33,7 @@ impl ModelColumns {
         for text in &texts {
             dates.add(text);
         }
-        notes.extend(dates.notes(column, &self.reading));
+        notes.extend(dates.notes(column, &self.reading, self.is_order_assumed));
         let format = match dates.choose(self.reading.day_first) {
             Some((format, _)) => NumberFormat::Date(format),
             None => self.number_format(&texts),

@@ -31,6 +31,8 @@ pub struct ModelColumns {
     pub weight: Option<String>,
     /// How the files of the dataset are written. New files are read in the same way.
     pub reading: Reading,
+    /// Whether its `day_first` is that of the dataset. The same rows may also have been imported from a source with another order.
+    pub is_order_assumed: bool,
     /// The decimal separator of the dataset, `.` or `,`, if known. Ambiguous numbers in new rows are read accordingly.
     pub default_decimal: Option<String>,
     /// For the texts of a pretrained model.
@@ -55,6 +57,7 @@ impl ModelColumns {
             label: data.and_then(|data| data.label.clone()),
             weight: data.and_then(|data| data.weight.clone()),
             reading: data.map_or_else(Reading::default, |data| data.reading.clone()),
+            is_order_assumed: false,
             default_decimal: None,
             tokenizer: None,
             networks: BTreeMap::new(),

@@ -234,6 +234,8 @@ impl TrainedModel {
             columns.networks = networks::open(&data, &columns.encodings, &self.weights)
                 .map_err(|e| Error::failed(format!("{} cannot be used: {e}", self.name)))?;
         }
+        let written = self.spec()?.data.and_then(|data| data.reading.day_first);
+        columns.is_order_assumed = columns.reading.day_first != written;
         columns.default_decimal = description.decimal.clone().flatten();
         columns.accept(description.accepted());
         Ok(columns)

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::dataset::{Column, days_of_digits, digits_of_days};
+use crate::dataset::{Column, DIGIT_YEARS, days_of_digits, digits_of_days};
 use crate::spec::is_default;
 
 const DAY_SECONDS: f64 = 86_400.0;
@@ -155,6 +155,22 @@ impl Accepted {
                 None => (x, None),
             },
         }
+    }
+
+    /// Whether a result of [`Accepted::number`] counts as missing, because it is written like 20240231, or is no date among such ones.
+    pub fn is_non_date(&self, meant: f64) -> bool {
+        let is_time = |window: DateWindow| window.range.contains(&meant);
+        let is_meant_as_digits = match self.dates {
+            None => false,
+            Some(TimeUnit::Digits) => true,
+            // Such files also have 0 for an unknown date.
+            Some(_) if meant == 0.0 => self.range.is_some_and(|(low, _)| low >= YEAR_1973),
+            Some(_) => {
+                DIGIT_YEARS.contains(&((meant / 10_000.0) as i32))
+                    && !self.date_windows().next().is_some_and(is_time)
+            }
+        };
+        is_meant_as_digits && days_of_digits(meant).is_none()
     }
 
     /// The number for a date that was written as a text. A column whose numbers could be days since 1970 gets days.

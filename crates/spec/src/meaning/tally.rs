@@ -1,7 +1,6 @@
 //! Counts the values of a column that a model cannot use as it did in training, and decides when to tell the user.
 
 use super::{Accepted, TimeUnit, beginning};
-use crate::dataset::days_of_digits;
 
 /// There is a note if at least this share of the expected values is missing, or any value of a column that was complete in training.
 const NOTED_SHARE_MIN: f64 = 0.25;
@@ -18,7 +17,7 @@ pub struct Tally {
     far: u64,
     far_example: Option<f64>,
     converted_example: Option<(f64, TimeUnit)>,
-    /// A number such as 20240231 in a column of such dates.
+    /// A number such as 20240231 in a column of dates.
     non_date_example: Option<f64>,
 }
 
@@ -42,24 +41,30 @@ impl Tally {
         }
     }
 
-    /// Counts a number, and returns the one that it stands for. It is far out if its distance from the range of the training data is more
-    /// than `margin`.
-    pub fn add_number(&mut self, x: f64, accepted: &Accepted, margin: f64, rows: u64) -> f64 {
+    /// Counts a number, and returns the one that it stands for, or `None` if it counts as missing. It is far out if its distance from the
+    /// range of the training data is more than `margin`.
+    pub fn add_number(
+        &mut self,
+        x: f64,
+        accepted: &Accepted,
+        margin: f64,
+        rows: u64,
+    ) -> Option<f64> {
         self.rows += rows;
         let (meant, unit) = accepted.number(x);
         if let Some(unit) = unit {
             self.converted_example.get_or_insert((x, unit));
         }
-        if accepted.dates == Some(TimeUnit::Digits) && days_of_digits(meant).is_none() {
+        if accepted.is_non_date(meant) {
             self.non_date_example.get_or_insert(x);
-            return meant;
+            return None;
         }
         let is_far = |(low, high): (f64, f64)| meant < low - margin || meant > high + margin;
         if accepted.range.is_some_and(is_far) {
             self.far += rows;
             self.far_example.get_or_insert(meant);
         }
-        meant
+        Some(meant)
     }
 
     /// Notes for the user, one sentence each. Usually there are none.

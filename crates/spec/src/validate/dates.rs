@@ -37,6 +37,15 @@ pub(super) fn name_dates(data: &mut DataSpec, columns: &[Column], rows: u64) {
     data.dates = Some(names.collect::<Vec<_>>()).filter(|names| !names.is_empty());
 }
 
+impl DataSpec {
+    /// Whether the numbers of a column are read as dates such as 20240131. The settings must be complete.
+    pub fn reads_digit_dates(&self, column: &Column) -> bool {
+        self.has_dates_version_2()
+            && self.date_columns().contains(&column.name)
+            && column.has_digit_dates()
+    }
+}
+
 impl Checker<'_> {
     pub(super) fn check_dates(&mut self, data: &DataSpec) {
         for (i, name) in data.date_columns().iter().enumerate() {

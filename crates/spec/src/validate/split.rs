@@ -1,7 +1,7 @@
 //! Checks the split: empty parts, missing groups and times, and different columns in the validation rows.
 
 use super::columns::{Checker, Rows, label_column, rows_without_value};
-use crate::dataset::{BLOCK_ROWS, Column};
+use crate::dataset::{BLOCK_ROWS, Column, days_of_digits};
 use crate::dates::{DateError, date_order};
 use crate::meaning::{Categories, has_truth_values};
 use crate::spec::{ColumnKind, DataSpec, Missing, Problem, Spec, SplitBy, Task};
@@ -88,6 +88,16 @@ impl Checker<'_> {
             };
             let message = format!(
                 "{name:?} has {values}, but each of the {parts} parts needs at least one {unit}"
+            );
+            self.push(COLUMN, message);
+        }
+        let mut ends = column.min.into_iter().chain(column.max);
+        if data.split.by == SplitBy::Time
+            && data.reads_digit_dates(column)
+            && let Some(x) = ends.find(|x| days_of_digits(*x).is_none())
+        {
+            let message = format!(
+                "{name:?} has dates such as 20240131, but {x} is none, and each row needs a time; correct or remove such rows"
             );
             self.push(COLUMN, message);
         }

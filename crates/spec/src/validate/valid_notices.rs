@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::columns::feature_columns;
 use super::unused::not_used;
 use crate::dataset::{Column, DatasetManifest};
-use crate::meaning::{Accepted, Categories, Tally};
+use crate::meaning::{Accepted, Categories, Tally, TimeUnit};
 use crate::spec::{ColumnKind, Spec};
 
 /// Notes about the features of the validation rows, one sentence each. They are based on the statistics of both datasets.
@@ -24,7 +24,10 @@ pub fn valid_notices(
     let is_table = data.image.is_none() && data.text.is_none();
     let notes = |column: &Column| {
         let other = valid.columns.iter().find(|c| c.name == column.name)?;
-        let accepted = Accepted::of(column, dataset.rows);
+        let mut accepted = Accepted::of(column, dataset.rows);
+        if data.reads_digit_dates(column) {
+            accepted.dates = Some(TimeUnit::Digits);
+        }
         Some(tally(column, &accepted, other, valid.rows).notes(&accepted))
     };
     let features = feature_columns(data, &dataset.columns).into_iter();

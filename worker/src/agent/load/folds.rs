@@ -1,4 +1,4 @@
-//! Warns if folds by group have no validation rows of a class.
+//! Warns if folds by group have no validation rows of a class, or a split by time has no training rows of one.
 
 use bonfire_domain::dataset::{OutputShape, PreparedManifest};
 use bonfire_domain::spec::{Split, SplitBy};
@@ -7,6 +7,14 @@ use bonfire_domain::spec::{Split, SplitBy};
 ///
 /// - `manifests`: one for each fold.
 pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Option<String> {
+    if let (SplitBy::Time, [only]) = (split.by, manifests)
+        && let OutputShape::Classes { names, counts } = &only.output
+    {
+        let (name, _) = names.iter().zip(counts).find(|(_, rows)| **rows == 0)?;
+        return Some(format!(
+            "the class {name:?} occurs only after the training rows of the split by time, so no trial learns it: raise data.split.train, or use bonfire trial refit best"
+        ));
+    }
     if split.by != SplitBy::Group || manifests.len() < 2 {
         return None;
     }

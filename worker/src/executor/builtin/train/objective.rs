@@ -35,7 +35,7 @@ impl Training<'_> {
 pub(super) fn explain_missing(objective: &str, metrics: &[(String, f64)]) -> String {
     if Metric::of_valid_key(objective).is_some_and(Metric::is_ranking) {
         return format!(
-            "{objective} needs validation rows of at least two classes, among them the positive one, and at most 67,108,864 scores (rows times classes)"
+            "{objective} needs validation rows of at least two classes, among them the positive one, and at most 67,108,864 scores (rows times classes); if a split by time leaves none of a class, raise data.split.valid, or use the objective valid.loss"
         );
     }
     let names: Vec<&str> = metrics.iter().map(|(name, _)| name.as_str()).collect();
