@@ -40,6 +40,8 @@ impl Cluster {
         if let Some(record) = trial.history.last_mut() {
             record.ended = None;
         }
+        // A trial that was lost in a paused sweep is paused, and only a pending one may run.
+        sweep.set_state(id.trial.number, TrialState::Pending);
         sweep.set_state(id.trial.number, TrialState::Running);
         let stop = if may_run {
             sweep.running_since.get_or_insert(at); // after `Command::StopClock`
