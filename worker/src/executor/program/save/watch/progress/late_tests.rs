@@ -21,7 +21,7 @@ fn a_checkpoint_whose_value_is_read_late_does_not_get_the_one_before() {
 fn a_stall_shows_a_value_that_is_late_by_most_of_an_epoch() {
     check_after_usual(
         "a=5 800 value 200 a=5 800 stalled value 100 exit",
-        &["a [5] near 4", "a [5] near 6"],
+        &["a [5] after 4", "a [5] near 6"],
     );
 }
 
