@@ -31,7 +31,7 @@ impl Bursts {
         let pace = time.saturating_sub(before) / epochs;
         let usual = self.paces[0].min(self.paces[1]);
         (self.last, self.paces) = (Some((time, epoch)), [self.paces[1], pace]);
-        usual >= EPOCH_MIN && pace < (usual / SPEEDUP_MAX).min(EPOCH_MIN)
+        usual >= EPOCH_MIN && pace < usual / SPEEDUP_MAX
     }
 }
 
@@ -41,9 +41,14 @@ mod tests {
 
     #[test]
     fn only_values_of_two_epochs_that_arrive_together_are_a_burst() {
-        let cases: [(&[(u64, u64)], bool); 6] = [
+        let cases: [(&[(u64, u64)], bool); 7] = [
             (&[(2_000, 1), (4_000, 2), (6_000, 3), (6_001, 4)], true),
             (&[(2_000, 1), (4_000, 2), (7_900, 3), (8_000, 4)], true),
+            // The last line only comes when the program has exited.
+            (
+                &[(60_000, 1), (90_000, 2), (120_000, 3), (122_000, 4)],
+                true,
+            ),
             (&[(2_000, 1), (4_000, 2), (6_000, 3), (6_001, 2)], false),
             (&[(0, 0), (9_000, 1), (9_100, 2), (9_200, 3)], false),
             (&[(1_000, 10), (2_000, 20), (3_000, 30), (3_100, 31)], false),
