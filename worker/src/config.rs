@@ -121,6 +121,14 @@ pub enum ConfigError {
     Token(#[from] TokenError),
 }
 
+/// Values from the command line that replace the keys which a file must otherwise have.
+#[derive(Default)]
+pub struct Flags {
+    pub coordinators: Vec<String>,
+    pub token: Option<Token>,
+    pub data_dir: Option<PathBuf>,
+}
+
 /// The content of the file. All keys are optional.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -225,19 +233,23 @@ impl WorkerConfig {
     ///
     /// # Errors
     /// [`ConfigError`] with the key or the position.
-    pub fn from_toml(text: &str, base: &Path) -> Result<WorkerConfig, ConfigError> {
+    pub fn from_toml(text: &str, base: &Path, flags: Flags) -> Result<WorkerConfig, ConfigError> {
         let raw: RawConfig = toml::from_str(text)?;
-        let token = raw
-            .token_file
-            .ok_or_else(|| invalid("token_file", "is missing"))?;
-        let token = Token::read(&base.join(token))?;
-        let data_dir = raw
-            .data_dir
-            .ok_or_else(|| invalid("data_dir", "is missing"))?;
-        if raw.coordinators.is_empty() {
+        let token = match (flags.token, raw.token_file) {
+            (Some(token), _) => token,
+            (None, Some(file)) => Token::read(&base.join(file))?,
+            (None, None) => return Err(invalid("token_file", "is missing")),
+        };
+        let data_dir = flags.data_dir.or(raw.data_dir.map(|dir| base.join(dir)));
+        let data_dir = data_dir.ok_or_else(|| invalid("data_dir", "is missing"))?;
+        let coordinators = match flags.coordinators.is_empty() {
+            true => raw.coordinators,
+            false => flags.coordinators,
+        };
+        if coordinators.is_empty() {
             return Err(invalid("coordinators", "must have at least one address"));
         }
-        let mut config = WorkerConfig::new(raw.coordinators, token, base.join(data_dir));
+        let mut config = WorkerConfig::new(coordinators, token, data_dir);
         config.name = raw.name;
         config.labels = raw.labels;
         config.address = raw.address;
@@ -337,7 +349,10 @@ mod tests {
         std::fs::write(dir.path().join("token"), "ab".repeat(32)).unwrap();
         let text =
             format!("token_file = \"token\"\ndata_dir = \"d\"\ncoordinators = [\"a:1\"]\n{extra}");
-        match (WorkerConfig::from_toml(&text, dir.path()), expected) {
+        match (
+            WorkerConfig::from_toml(&text, dir.path(), Flags::default()),
+            expected,
+        ) {
             (Ok(config), Ok(slots)) => {
                 assert_eq!(config.slots, slots);
                 assert_eq!(config.data_dir, dir.path().join("d"));
@@ -369,11 +384,23 @@ mod tests {
     }
 
     #[test]
+    fn flags_take_the_place_of_required_keys() {
+        let flags = Flags {
+            coordinators: vec!["a:1".to_owned()],
+            token: Some(Token::parse(&"ab".repeat(32)).unwrap()),
+            data_dir: Some("d".into()),
+        };
+        let config = WorkerConfig::from_toml("slots = 4", Path::new("etc"), flags).unwrap();
+        assert_eq!((config.slots, &*config.data_dir), (Some(4), Path::new("d")));
+        assert_eq!(config.coordinators, ["a:1"]);
+    }
+
+    #[test]
     fn example_file_explains_every_key() {
         let text = include_str!("../../configs/worker.toml");
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("token"), "ab".repeat(32)).unwrap();
-        WorkerConfig::from_toml(text, dir.path()).unwrap();
+        WorkerConfig::from_toml(text, dir.path(), Flags::default()).unwrap();
         for key in [
             "name",
             "slots",

@@ -11,7 +11,7 @@ mod machine;
 pub mod protocol;
 
 pub use agent::{WorkerEnd, WorkerError, install_module, run};
-pub use config::{CheckConfig, ConfigError, ExecutorConfig, WorkerConfig};
+pub use config::{CheckConfig, ConfigError, ExecutorConfig, Flags, WorkerConfig};
 pub use executor::executor_main;
 pub use gpus::Gpus;
 pub use gpus::check::{CheckReport, GpuReport, ModelReport, SpeedReport, check_gpus};

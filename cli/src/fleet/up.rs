@@ -7,7 +7,7 @@ use bonfire_client::{Error, scratch, text};
 use bonfire_coordinator::{CoordinatorConfig, WORKER_TOKEN, raise_open_files_limit};
 use bonfire_proto::Token;
 use bonfire_proto::address::{normalize, of_coordinator};
-use bonfire_worker::{WorkerConfig, WorkerEnd, WorkerError, may_be_shared};
+use bonfire_worker::{Flags, WorkerConfig, WorkerEnd, WorkerError, may_be_shared};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -243,7 +243,12 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
         Some(file) => {
             let text = read_config(file)?;
             let base = file.parent().unwrap_or(Path::new(""));
-            WorkerConfig::from_toml(&text, base)
+            let flags = Flags {
+                coordinators: addresses.clone(),
+                token: given_token(global)?,
+                data_dir: global.data.clone(),
+            };
+            WorkerConfig::from_toml(&text, base, flags)
                 .map_err(|e| Error::invalid(e.to_string()).context(file.display()))?
         }
         None if addresses.is_empty() => {
@@ -266,16 +271,6 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
             .collect(),
         false => addresses,
     };
-    if args.config.is_some()
-        && let Some(token) = given_token(global)?
-    {
-        config.token = token;
-    }
-    if args.config.is_some()
-        && let Some(data) = &global.data
-    {
-        config.data_dir = data.clone();
-    }
     match args.slots {
         None => {}
         Some(Slots::Auto) => config.slots = None,
