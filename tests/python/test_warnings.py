@@ -167,3 +167,22 @@ done
     assert "possibly-best" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-order"]
     commands_in(tmp_path)("trial", "artifact", "get", "best", "possibly-best/last.pt", "best.pt")
     assert (tmp_path / "best.pt").read_text() == "2\n"
+
+
+@pytest.mark.parametrize("delay", [1, 0])
+def test_the_best_weights_are_kept_if_a_pipe_delays_every_line_by_an_epoch(tmp_path, delay):
+    script = f"""epoch=0
+for loss in 3 1 2 4; do
+  epoch=$((epoch + 1)); sleep 1; echo "Epoch $epoch loss $(($1 * loss))"; echo $epoch > last.pt
+done | (while read -r line; do (sleep {delay}; echo "$line") & done; wait)
+"""
+    (tmp_path / "train.sh").write_text(script)
+    spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
+    write_spec(tmp_path, command=["sh", "train.sh", "{lr}"], **spec)
+    warnings, bonfire = warnings_of(tmp_path, "run", "tune.yaml"), commands_in(tmp_path)
+    assert ("checkpoint-output" in warnings) == bool(delay), warnings
+    if delay:
+        bonfire("trial", "artifact", "get", "best", "possibly-best/last.pt", "best.pt")
+    else:
+        bonfire("checkpoint", "export", "best", "best.pt", "--best")
+    assert (tmp_path / "best.pt").read_text() == "2\n"

@@ -1,6 +1,7 @@
 //! Watches the files that `checkpoint.files` names, on a thread of its own, and hands over a copy of each complete checkpoint.
 
 mod copies;
+mod end;
 mod evaluations;
 mod listing;
 mod others;
@@ -34,7 +35,7 @@ use crate::executor::program::team::Handle;
 use crate::executor::trial::Trial;
 use crate::machine::process::tree::descendants;
 use crate::protocol::container;
-use crate::protocol::spool::{RIVAL, note_checkpoint};
+use crate::protocol::spool::note_checkpoint;
 
 pub use self::evaluations::{Doubt, Evaluation, Place};
 pub use self::others::serve;
@@ -46,13 +47,6 @@ const PAUSE_FACTOR: u32 = 10;
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How long a scalar may take from its event file to this thread.
 const SCALAR_DELAY_MAX: Duration = Duration::from_secs(3);
-
-const UNCLEAR_ORDER: &str = "each checkpoint has got the value that was reported after it. That is wrong if the program saves once before it \
-trains, and then after each validation; the best weights are then among the trial's files, in possibly-best. To make it certain, print \
-the epoch in a line of its own when it begins, or call bonfire.save";
-
-const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
-the trial continues without that value. To avoid that, save after the validation";
 
 /// The copy of a complete checkpoint.
 pub struct Found {
@@ -302,61 +296,6 @@ impl Watch {
         }
     }
 
-    fn finish(&mut self, exit: Exit) {
-        if self.postponed.is_some() {
-            self.look(false);
-        }
-        // The first look may copy, and the second one checks the copy.
-        self.look(false);
-        self.look(false);
-        // After an unclear end, only the size of an earlier checkpoint shows that this one is complete.
-        let may_count =
-            exit == Exit::Clean || (exit == Exit::AfterSignal && self.progress.knows_size());
-        let lacks_part = self.others.misses_member() && !self.progress.is_signalled();
-        let may_miss_value = self.progress.may_miss_value();
-        if let Some(complete) = self.progress.finish(may_count && !lacks_part) {
-            if may_miss_value && complete.place != Place::Start {
-                self.outbox.warn("checkpoint-validation", CUT_VALIDATION);
-            }
-            self.hand_over(complete, true, None);
-        }
-        if self.progress.is_order_unclear(exit == Exit::Clean) {
-            self.outbox.warn("checkpoint-order", UNCLEAR_ORDER);
-        }
-        if !self.progress.is_order_shown(exit == Exit::Clean)
-            && let Err(error) = self.keep_rival()
-        {
-            self.log(&error);
-        }
-        for path in self
-            .progress
-            .further_changes()
-            .filter(|_| exit != Exit::Clean)
-        {
-            eprintln!("the last version of {} may be incomplete", path.display());
-        }
-        match (self.progress.pending(), &self.last_seen) {
-            (Some(path), _) => eprintln!(
-                "the last version of {} may be incomplete, so it counts as a file and not as a checkpoint",
-                path.display()
-            ),
-            (None, None) if exit == Exit::Clean => eprintln!(
-                "warning: the program wrote nothing that matches checkpoint.files: {}",
-                self.patterns[0]
-            ),
-            (None, _) => {}
-        }
-    }
-
-    fn keep_rival(&mut self) -> io::Result<()> {
-        let Some(copy) = self.rival.found.take() else {
-            return Ok(());
-        };
-        let folder = self.work.join(RIVAL);
-        std::fs::create_dir_all(&folder)?;
-        std::fs::rename(&copy, folder.join(copy.file_name().unwrap_or_default()))
-    }
-
     /// Returns the pause before the next look.
     fn look(&mut self, is_running: bool) -> Duration {
         self.try_look(is_running).unwrap_or_else(|error| {
@@ -464,7 +403,8 @@ impl Watch {
         let folder = self.saves.join(format!("watched-{}", self.count));
         let spare = self.saves.join(format!("rival-{}", self.count));
         let keep = || self.copies.arrange(&origin, &parts, &spare).ok();
-        for unused in self.rival.add(&place, is_best, keep) {
+        let may_lag = self.progress.may_lag();
+        for unused in self.rival.add(&place, is_best, may_lag, keep) {
             unused.parent().into_iter().for_each(delete);
         }
         match self.copies.arrange(&origin, &parts, &folder) {

@@ -1,6 +1,7 @@
 //! Finds the evaluation to which a checkpoint belongs: the nearest in time, unless the program has printed another epoch or step between
 //! them. Some programs save before they report a value, others after it. A later value needs evidence of that (`order.rs`).
 
+mod lag;
 mod late;
 mod marks;
 mod order;
@@ -9,6 +10,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use self::lag::Lag;
 use self::late::Late;
 use self::marks::Marks;
 use self::order::{Order, VALIDATION_FACTOR, may_be_epoch};
@@ -80,6 +82,7 @@ pub(super) struct Evaluations {
     marks: Marks,
     order: Order,
     late: Late,
+    lag: Lag,
     /// When the first file of the newest save was finished.
     first_file: Duration,
 }
@@ -116,6 +119,9 @@ impl Evaluations {
             self.late.add_epoch(values, self.order.last_saves());
         }
         self.order.add_value(evaluation.time);
+        if !evaluation.is_repeat {
+            self.lag.add_value(evaluation.time);
+        }
         self.latest.push_back(evaluation);
     }
 
@@ -125,7 +131,18 @@ impl Evaluations {
 
     /// Must be called when a save begins or goes on, before its place is asked for.
     pub fn add_save(&mut self, save: Range<Duration>) {
+        self.lag.add_save(save.start);
         self.order.add_save(save);
+    }
+
+    /// Whether all values may arrive an epoch late.
+    pub fn may_lag(&self) -> bool {
+        self.are_expected && self.lag.is_possible(self.order.started)
+    }
+
+    /// Whether the end of the program suggests that they did.
+    pub fn has_lagged(&self) -> bool {
+        self.lag.is_likely(self.order.started)
     }
 
     pub fn set_first_file(&mut self, time: Duration) {
