@@ -14,8 +14,7 @@ const SMOOTHING_ROWS: f64 = 10.0;
 const SET_ROWS_MIN: f64 = 60.0;
 /// What the best division of categories gains by chance for each of them, in units of [`Rules::noise`]: 2 / pi.
 const CHANCE_GAIN: f64 = std::f64::consts::FRAC_2_PI;
-/// Unless the categories are known to differ, that is subtracted for those beyond this number. The best threshold of a number gains by
-/// chance too.
+/// That is subtracted for the categories beyond this number. The best threshold of a number gains by chance too.
 const FREE_CATEGORIES: usize = 32;
 
 /// The sums of the gradients and hessians of some rows. They are exact, and the hessian is only 0 without rows.
@@ -188,7 +187,8 @@ impl<'a> Search<'a> {
         let mut sorted: Vec<(f64, u8)> = listed.map(|(sums, bin)| (key(sums), bin)).collect();
         sorted.sort_by(|a, b| a.0.total_cmp(&b.0));
         let frequent = Vec::from_iter(sorted.iter().copied().filter(|(_, bin)| is_frequent(*bin)));
-        let doubtful = if column.has_target_encoding {
+        // That some categories differ does not show that all of them do. With small categories, the next test finds large differences.
+        let doubtful = if column.has_target_encoding && !has_small {
             0
         } else {
             frequent.len().saturating_sub(FREE_CATEGORIES)
