@@ -169,19 +169,34 @@ done
     assert (tmp_path / "best.pt").read_text() == "2\n"
 
 
-@pytest.mark.parametrize("delay", [1, 0])
-def test_the_best_weights_are_kept_if_a_pipe_delays_every_line_by_an_epoch(tmp_path, delay):
-    script = f"""epoch=0
-for loss in 3 1 2 4; do
+LATE_PIPE = '| (while read -r line; do (sleep 1; echo "$line") & done; wait)'
+UNTRAINED = "echo 0 > last.pt"
+
+
+@pytest.mark.parametrize(
+    ("start", "pipe", "is_stopped"),
+    [
+        (":", LATE_PIPE, False),
+        (":", LATE_PIPE, True),
+        (UNTRAINED, LATE_PIPE, False),
+        (":", "| cat", True),
+        (f"sleep 1; {UNTRAINED}", "", True),  # only the lack of a pipe tells it from the second case
+    ],
+)
+def test_the_best_weights_are_kept_if_a_pipe_delays_every_line_by_an_epoch(tmp_path, start, pipe, is_stopped):
+    script = f"""{start}; epoch=0
+for loss in 3 1 2 {"4 5 6 7 8 9" if is_stopped else ""}; do
   epoch=$((epoch + 1)); sleep 1; echo "Epoch $epoch loss $(($1 * loss))"; echo $epoch > last.pt
-done | (while read -r line; do (sleep {delay}; echo "$line") & done; wait)
+done {pipe}
 """
     (tmp_path / "train.sh").write_text(script)
-    spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
+    search = grid({"kind": "plateau", "patience": 1} if is_stopped else None, lr=[1])
+    spec = {"metrics": PRINTED, "search": search, "checkpoint": {"files": "last.pt"}}
     write_spec(tmp_path, command=["sh", "train.sh", "{lr}"], **spec)
     warnings, bonfire = warnings_of(tmp_path, "run", "tune.yaml"), commands_in(tmp_path)
-    assert ("checkpoint-output" in warnings) == bool(delay), warnings
-    if delay:
+    assert ("checkpoint-output" in warnings) == (pipe == LATE_PIPE), warnings
+    assert len(curve(tmp_path, "best")) == 3
+    if pipe == LATE_PIPE:
         bonfire("trial", "artifact", "get", "best", "possibly-best/last.pt", "best.pt")
     else:
         bonfire("checkpoint", "export", "best", "best.pt", "--best")

@@ -60,6 +60,16 @@ pub fn is_descendant(pid: u32) -> bool {
     std::iter::successors(parent(pid), |pid| parent(*pid)).any(|pid| pid == std::process::id())
 }
 
+/// Whether the processes differ in their standard output or error, as those on the two sides of a pipe do.
+pub fn have_several_outputs(pids: &[u32]) -> bool {
+    [1, 2].into_iter().any(|descriptor| {
+        let target = |pid: &u32| fs::read_link(format!("/proc/{pid}/fd/{descriptor}")).ok();
+        let mut targets = pids.iter().filter_map(target);
+        let first = targets.next();
+        targets.any(|other| Some(other) != first)
+    })
+}
+
 /// Sends a signal to those of the processes whose parents are not among them.
 pub fn signal_topmost(pids: &[u32], signal: Signal) {
     let is_topmost = |pid: &u32| parent(*pid).is_some_and(|parent| !pids.contains(&parent));

@@ -33,7 +33,7 @@ use crate::executor::program::folder::{Folder, Origin};
 use crate::executor::program::report::log::OnStall;
 use crate::executor::program::team::Handle;
 use crate::executor::trial::Trial;
-use crate::machine::process::tree::descendants;
+use crate::machine::process::tree::{descendants, have_several_outputs};
 use crate::protocol::container;
 use crate::protocol::spool::note_checkpoint;
 
@@ -142,6 +142,7 @@ impl Watcher {
             ),
             best: restored.and_then(|origin| origin.best),
             writers: BTreeSet::new(),
+            is_piped: false,
             count: 0,
             held: None,
             rival: Rival::new(),
@@ -232,6 +233,8 @@ struct Watch {
     best: Option<(PathBuf, f64)>,
     /// The processes that were seen writing the pending checkpoint.
     writers: BTreeSet<u32>,
+    /// Whether the program's output seems to pass through one of its own processes.
+    is_piped: bool,
     /// Number of complete checkpoints.
     count: u64,
     /// See [`Progress::take_doubtful`].
@@ -349,7 +352,9 @@ impl Watch {
             note_checkpoint(&self.spool, path);
             self.last_seen = Some(path.to_owned());
         }
-        let writers = listing.writers(&self.work, processes(&self.spool, self.is_detached));
+        let processes = processes(&self.spool, self.is_detached);
+        self.is_piped = self.is_piped || have_several_outputs(&processes);
+        let writers = listing.writers(&self.work, processes);
         if !writers.is_empty() || self.others.has_writers()? {
             self.writers.extend(writers);
             self.show_activity(self.progress.has_just_changed());

@@ -12,9 +12,8 @@ the epoch in a line of its own when it begins, or call bonfire.save";
 const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
 the trial continues without that value. To avoid that, save after the validation";
 
-const LAGGING_OUTPUT: &str = "the program has saved as often as it has reported, but each save came an epoch before its value. If a pipe \
-delays its output, checkpoints have the value of an earlier epoch; the best weights may then be among the trial's files, in possibly-best. \
-Remove the pipe, or call bonfire.save";
+const LAGGING_OUTPUT: &str = "the program has saved a whole epoch before its first value. If a pipe delays its output, checkpoints have \
+the value of an earlier epoch; the best weights may then be among the trial's files, in possibly-best. Remove the pipe, or call bonfire.save";
 
 impl Watch {
     pub(super) fn finish(&mut self, exit: Exit) {
@@ -38,7 +37,7 @@ impl Watch {
         if self.progress.is_order_unclear(exit == Exit::Clean) {
             self.outbox.warn("checkpoint-order", UNCLEAR_ORDER);
         }
-        let has_lagged = exit == Exit::Clean && self.progress.has_lagged();
+        let has_lagged = self.progress.has_lagged(exit == Exit::Clean, self.is_piped);
         if has_lagged {
             self.outbox.warn("checkpoint-output", LAGGING_OUTPUT);
         }

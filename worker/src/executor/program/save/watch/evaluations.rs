@@ -137,12 +137,12 @@ impl Evaluations {
 
     /// Whether all values may arrive an epoch late.
     pub fn may_lag(&self) -> bool {
-        self.are_expected && self.lag.is_possible(self.order.started)
+        self.are_expected && self.lag.missed_epoch(self.order.started).is_some()
     }
 
-    /// Whether the end of the program suggests that they did.
-    pub fn has_lagged(&self) -> bool {
-        self.lag.is_likely(self.order.started)
+    /// Whether the end of the program suggests that they did. See [`Lag::is_likely`].
+    pub fn has_lagged(&self, is_done: bool, is_piped: bool) -> bool {
+        self.lag.is_likely(self.order.started, is_done, is_piped)
     }
 
     pub fn set_first_file(&mut self, time: Duration) {
