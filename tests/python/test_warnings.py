@@ -169,35 +169,38 @@ done
     assert (tmp_path / "best.pt").read_text() == "2\n"
 
 
-LATE_PIPE = '| (while read -r line; do (sleep 1; echo "$line") & done; wait)'
-UNTRAINED = "echo 0 > last.pt"
+def late(seconds):
+    return f'| (while read -r line; do (sleep {seconds}; echo "$line") & done; wait)'
+
+
+HOLDS_ONE = '| (read -r last; while read -r line; do echo "$last"; last=$line; done; echo "$last")'
 
 
 @pytest.mark.parametrize(
-    ("start", "pipe", "is_stopped"),
+    ("start", "pipe", "is_stopped", "warns"),
     [
-        (":", LATE_PIPE, False),
-        (":", LATE_PIPE, True),
-        (UNTRAINED, LATE_PIPE, False),
-        (":", "| cat", True),
-        (f"sleep 1; {UNTRAINED}", "", True),  # only the lack of a pipe tells it from the second case
+        (":", late(1.5), False, True),
+        (":", f"| tee log {late(1)}", True, True),
+        ("echo Epoch 0 loss 9", HOLDS_ONE, True, True),  # its times are those of a script that counts from 0
+        (":", "| tee log", True, False),
     ],
 )
-def test_the_best_weights_are_kept_if_a_pipe_delays_every_line_by_an_epoch(tmp_path, start, pipe, is_stopped):
-    script = f"""{start}; epoch=0
+def test_the_best_weights_are_kept_if_a_pipe_may_delay_the_lines(tmp_path, start, pipe, is_stopped, warns):
+    script = f"""({start}; epoch=0
 for loss in 3 1 2 {"4 5 6 7 8 9" if is_stopped else ""}; do
   epoch=$((epoch + 1)); sleep 1; echo "Epoch $epoch loss $(($1 * loss))"; echo $epoch > last.pt
-done {pipe}
+done; sleep 0.3) {pipe}
 """
     (tmp_path / "train.sh").write_text(script)
     search = grid({"kind": "plateau", "patience": 1} if is_stopped else None, lr=[1])
     spec = {"metrics": PRINTED, "search": search, "checkpoint": {"files": "last.pt"}}
     write_spec(tmp_path, command=["sh", "train.sh", "{lr}"], **spec)
     warnings, bonfire = warnings_of(tmp_path, "run", "tune.yaml"), commands_in(tmp_path)
-    assert ("checkpoint-output" in warnings) == (pipe == LATE_PIPE), warnings
-    assert len(curve(tmp_path, "best")) == 3
-    if pipe == LATE_PIPE:
-        bonfire("trial", "artifact", "get", "best", "possibly-best/last.pt", "best.pt")
+    assert ("checkpoint-pipe" in warnings) == warns, warnings
+    assert curve(tmp_path, "best")[-1][1] == 2
+    if warns:
+        bonfire("trial", "artifact", "get", "best", "possibly-best", "kept")
+        assert "2\n" in [file.read_text() for file in tmp_path.glob("kept/?-before/last.pt")]
     else:
         bonfire("checkpoint", "export", "best", "best.pt", "--best")
-    assert (tmp_path / "best.pt").read_text() == "2\n"
+        assert (tmp_path / "best.pt").read_text() == "2\n"

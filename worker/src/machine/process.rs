@@ -2,6 +2,7 @@
 
 pub mod first;
 pub mod memory;
+pub mod relay;
 pub mod tree;
 
 use std::collections::BTreeMap;

@@ -49,7 +49,7 @@ pub fn descendants(pid: u32) -> Vec<u32> {
     found
 }
 
-fn parent(pid: u32) -> Option<u32> {
+pub(super) fn parent(pid: u32) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
     line.trim().parse().ok()
@@ -58,16 +58,6 @@ fn parent(pid: u32) -> Option<u32> {
 /// Whether this process has started another one, directly or not.
 pub fn is_descendant(pid: u32) -> bool {
     std::iter::successors(parent(pid), |pid| parent(*pid)).any(|pid| pid == std::process::id())
-}
-
-/// Whether the processes differ in their standard output or error, as those on the two sides of a pipe do.
-pub fn have_several_outputs(pids: &[u32]) -> bool {
-    [1, 2].into_iter().any(|descriptor| {
-        let target = |pid: &u32| fs::read_link(format!("/proc/{pid}/fd/{descriptor}")).ok();
-        let mut targets = pids.iter().filter_map(target);
-        let first = targets.next();
-        targets.any(|other| Some(other) != first)
-    })
 }
 
 /// Sends a signal to those of the processes whose parents are not among them.

@@ -1,6 +1,7 @@
 //! Watches the files that `checkpoint.files` names, on a thread of its own, and hands over a copy of each complete checkpoint.
 
 mod copies;
+mod delayed;
 mod end;
 mod evaluations;
 mod listing;
@@ -22,6 +23,8 @@ use bonfire_domain::search::Goal;
 use bonfire_domain::spec::Program;
 
 use self::copies::Copies;
+use self::delayed::Delayed;
+use self::end::Spare;
 use self::listing::Listing;
 use self::others::Others;
 use self::progress::{Complete, Progress};
@@ -33,7 +36,8 @@ use crate::executor::program::folder::{Folder, Origin};
 use crate::executor::program::report::log::OnStall;
 use crate::executor::program::team::Handle;
 use crate::executor::trial::Trial;
-use crate::machine::process::tree::{descendants, have_several_outputs};
+use crate::machine::process::relay;
+use crate::machine::process::tree::descendants;
 use crate::protocol::container;
 use crate::protocol::spool::note_checkpoint;
 
@@ -70,7 +74,8 @@ pub enum Exit {
 }
 
 enum Event {
-    Evaluated(Evaluation),
+    /// With whether the program has printed it.
+    Evaluated(Evaluation, bool),
     Moved(Duration),
     Stalled(Range<Duration>),
     Hurried,
@@ -121,12 +126,14 @@ impl Watcher {
         let path = restored.as_ref().map(|origin| (&*origin.path, &*parts));
         let (events, received) = channel();
         let (sender, found) = channel();
+        let goal = trial.spec.objective.goal;
+        let best = restored.as_ref().and_then(|origin| origin.best.clone());
         let watch = Watch {
             patterns: program.checkpoint_files.clone(),
             spool: trial.begin.spool.clone(),
             work: folder.work.clone(),
             saves: folder.saves.clone(),
-            goal: trial.spec.objective.goal,
+            goal,
             is_detached,
             reads_event_files: program.tensorboard,
             postponed: None,
@@ -140,9 +147,10 @@ impl Watcher {
                 trial.begin.spool.join("copies"),
                 processes,
             ),
-            best: restored.and_then(|origin| origin.best),
+            delayed: Delayed::new(goal, best.as_ref().map(|(_, value)| *value)),
+            best,
             writers: BTreeSet::new(),
-            is_piped: false,
+            relay: None,
             count: 0,
             held: None,
             rival: Rival::new(),
@@ -163,8 +171,8 @@ impl Watcher {
         })
     }
 
-    pub fn add_evaluation(&self, evaluation: Evaluation) {
-        self.send(Event::Evaluated(evaluation));
+    pub fn add_evaluation(&self, evaluation: Evaluation, is_printed: bool) {
+        self.send(Event::Evaluated(evaluation, is_printed));
     }
 
     /// The program has printed a new epoch or step. `time`: counted from 1970.
@@ -233,8 +241,9 @@ struct Watch {
     best: Option<(PathBuf, f64)>,
     /// The processes that were seen writing the pending checkpoint.
     writers: BTreeSet<u32>,
-    /// Whether the program's output seems to pass through one of its own processes.
-    is_piped: bool,
+    /// The name of a process of the program that passes on its output, and may delay it.
+    relay: Option<String>,
+    delayed: Delayed<Arc<Spare>>,
     /// Number of complete checkpoints.
     count: u64,
     /// See [`Progress::take_doubtful`].
@@ -264,7 +273,10 @@ impl Watch {
             let asleep = std::mem::replace(&mut awake, clock());
             self.progress.add_stall(asleep..awake);
             match event {
-                Ok(Event::Evaluated(evaluation)) => {
+                Ok(Event::Evaluated(evaluation, is_printed)) => {
+                    if is_printed {
+                        self.delayed.add_value(&evaluation);
+                    }
                     if !evaluation.is_repeat {
                         stalls.add_evaluation();
                     }
@@ -353,13 +365,18 @@ impl Watch {
             self.last_seen = Some(path.to_owned());
         }
         let processes = processes(&self.spool, self.is_detached);
-        self.is_piped = self.is_piped || have_several_outputs(&processes);
-        let writers = listing.writers(&self.work, processes);
+        let writers = listing.writers(&self.work, processes.clone());
         if !writers.is_empty() || self.others.has_writers()? {
             self.writers.extend(writers);
             self.show_activity(self.progress.has_just_changed());
             return Ok(pause);
         }
+        // Other processes may write to pipes that carry data. But with a small checkpoint, no writer was seen.
+        let mut sources = processes.clone();
+        if sources.iter().any(|pid| self.writers.contains(pid)) {
+            sources.retain(|pid| self.writers.contains(pid));
+        }
+        self.relay = (self.relay.take()).or_else(|| relay::find(&sources, &processes));
         let best = self.best.as_ref().map(|(path, _)| path.as_path());
         self.copies.update(&listing, path, best, &self.others)?;
         self.progress.set_copied();
@@ -408,10 +425,13 @@ impl Watch {
         let folder = self.saves.join(format!("watched-{}", self.count));
         let spare = self.saves.join(format!("rival-{}", self.count));
         let keep = || self.copies.arrange(&origin, &parts, &spare).ok();
-        let may_lag = self.progress.may_lag();
-        for unused in self.rival.add(&place, is_best, may_lag, keep) {
+        for unused in self.rival.add(&place, is_best, keep) {
             unused.parent().into_iter().for_each(delete);
         }
+        let spare = self.saves.join(format!("delayed-{}", self.count));
+        let keep = |_| self.copies.arrange(&origin, &parts, &spare).ok();
+        let copy = self.relay.as_ref().and_then(keep);
+        self.delayed.add_save(start, copy.map(Spare).map(Arc::new));
         match self.copies.arrange(&origin, &parts, &folder) {
             Ok(copy) => {
                 let found = Found {

@@ -101,7 +101,7 @@ impl Run<'_> {
         // Without an objective, a heading may follow the last line of the epoch before at once.
         let is_held = !self.trial.spec.objective.metric.is_empty()
             && watched.bursts.add(time, position.epoch);
-        watched.watcher.add_evaluation(Evaluation {
+        let evaluation = Evaluation {
             time,
             position,
             value,
@@ -109,7 +109,9 @@ impl Run<'_> {
             is_at_rung: self.is_at_rung,
             is_after_rung: self.is_after_rung,
             doubt: None,
-        });
+        };
+        let is_printed = (self.program.metrics).contains_key(&self.trial.spec.objective.metric);
+        watched.watcher.add_evaluation(evaluation, is_printed);
         if std::mem::take(&mut watched.is_value_taken) && is_repeat {
             self.warn("checkpoint-value", REPLACED_VALUE);
         }

@@ -1,8 +1,9 @@
 //! After a program's end: hands over its last checkpoint, and says what has stayed uncertain.
 
-use std::io;
+use std::fs;
+use std::path::{Path, PathBuf};
 
-use super::{Exit, Place, Watch};
+use super::{Exit, Place, Watch, delete};
 use crate::protocol::spool::RIVAL;
 
 const UNCLEAR_ORDER: &str = "each checkpoint has got the value that was reported after it. That is wrong if the program saves once before it \
@@ -12,8 +13,17 @@ the epoch in a line of its own when it begins, or call bonfire.save";
 const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
 the trial continues without that value. To avoid that, save after the validation";
 
-const LAGGING_OUTPUT: &str = "the program has saved a whole epoch before its first value. If a pipe delays its output, checkpoints have \
-the value of an earlier epoch; the best weights may then be among the trial's files, in possibly-best. Remove the pipe, or call bonfire.save";
+const DELAYED_OUTPUT: &str = "If that delays lines, checkpoints have the value of an earlier epoch; with a delay below two epochs, the best \
+weights are among the trial's files, in possibly-best. To make it certain, remove the pipe, or call bonfire.save";
+
+/// A copy of a checkpoint in a folder of its own, which is deleted with it.
+pub(super) struct Spare(pub PathBuf);
+
+impl Drop for Spare {
+    fn drop(&mut self) {
+        self.0.parent().into_iter().for_each(delete);
+    }
+}
 
 impl Watch {
     pub(super) fn finish(&mut self, exit: Exit) {
@@ -37,16 +47,23 @@ impl Watch {
         if self.progress.is_order_unclear(exit == Exit::Clean) {
             self.outbox.warn("checkpoint-order", UNCLEAR_ORDER);
         }
-        let has_lagged = self.progress.has_lagged(exit == Exit::Clean, self.is_piped);
-        if has_lagged {
-            self.outbox.warn("checkpoint-output", LAGGING_OUTPUT);
+        if let Some(copy) = self.rival.found.take()
+            && !self.progress.is_order_shown(exit == Exit::Clean)
+        {
+            self.keep(&copy, Path::new(RIVAL));
         }
-        let is_doubtful = match self.rival.assumes_lag {
-            true => has_lagged,
-            false => !self.progress.is_order_shown(exit == Exit::Clean),
-        };
-        if is_doubtful && let Err(error) = self.keep_rival() {
-            self.log(&error);
+        let is_done = exit == Exit::Clean && !self.progress.is_signalled();
+        let copies = self.delayed.finish();
+        if let Some(relay) = self
+            .relay
+            .take()
+            .filter(|_| self.delayed.is_possible(is_done))
+        {
+            let text = format!("the program's output passes through {relay:?}. {DELAYED_OUTPUT}");
+            self.outbox.warn("checkpoint-pipe", &text);
+            for (number, copy) in (1..).zip(copies.iter().rev()) {
+                self.keep(&copy.0, &Path::new(RIVAL).join(format!("{number}-before")));
+            }
         }
         for path in self
             .progress
@@ -68,12 +85,12 @@ impl Watch {
         }
     }
 
-    fn keep_rival(&mut self) -> io::Result<()> {
-        let Some(copy) = self.rival.found.take() else {
-            return Ok(());
-        };
-        let folder = self.work.join(RIVAL);
-        std::fs::create_dir_all(&folder)?;
-        std::fs::rename(&copy, folder.join(copy.file_name().unwrap_or_default()))
+    /// Moves a copy into a folder of the working directory, from where it becomes an artifact.
+    fn keep(&mut self, copy: &Path, folder: &Path) {
+        let folder = self.work.join(folder);
+        let to = folder.join(copy.file_name().unwrap_or_default());
+        if let Err(error) = fs::create_dir_all(&folder).and_then(|()| fs::rename(copy, to)) {
+            self.log(&error);
+        }
     }
 }

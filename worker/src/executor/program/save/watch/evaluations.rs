@@ -1,7 +1,6 @@
 //! Finds the evaluation to which a checkpoint belongs: the nearest in time, unless the program has printed another epoch or step between
 //! them. Some programs save before they report a value, others after it. A later value needs evidence of that (`order.rs`).
 
-mod lag;
 mod late;
 mod marks;
 mod order;
@@ -10,7 +9,6 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use self::lag::Lag;
 use self::late::Late;
 use self::marks::Marks;
 use self::order::{Order, VALIDATION_FACTOR, may_be_epoch};
@@ -20,7 +18,7 @@ use crate::executor::trial::Position;
 const EVALUATIONS_MAX: usize = 1_000;
 const MOVES_MAX: usize = 100_000;
 /// How late a printed value may arrive.
-const DELAY_MAX: Duration = Duration::from_millis(250);
+pub(super) const DELAY_MAX: Duration = Duration::from_millis(250);
 /// A running mean with as many values as the one before is taken as final if no further one has come for this long.
 const MEAN_PAUSE: Duration = Duration::from_secs(5);
 
@@ -82,7 +80,6 @@ pub(super) struct Evaluations {
     marks: Marks,
     order: Order,
     late: Late,
-    lag: Lag,
     /// When the first file of the newest save was finished.
     first_file: Duration,
 }
@@ -119,9 +116,6 @@ impl Evaluations {
             self.late.add_epoch(values, self.order.last_saves());
         }
         self.order.add_value(evaluation.time);
-        if !evaluation.is_repeat {
-            self.lag.add_value(evaluation.time);
-        }
         self.latest.push_back(evaluation);
     }
 
@@ -131,18 +125,7 @@ impl Evaluations {
 
     /// Must be called when a save begins or goes on, before its place is asked for.
     pub fn add_save(&mut self, save: Range<Duration>) {
-        self.lag.add_save(save.start);
         self.order.add_save(save);
-    }
-
-    /// Whether all values may arrive an epoch late.
-    pub fn may_lag(&self) -> bool {
-        self.are_expected && self.lag.missed_epoch(self.order.started).is_some()
-    }
-
-    /// Whether the end of the program suggests that they did. See [`Lag::is_likely`].
-    pub fn has_lagged(&self, is_done: bool, is_piped: bool) -> bool {
-        self.lag.is_likely(self.order.started, is_done, is_piped)
     }
 
     pub fn set_first_file(&mut self, time: Duration) {

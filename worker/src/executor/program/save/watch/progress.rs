@@ -113,15 +113,6 @@ impl Progress {
             && self.evaluations.ends_with_value()
     }
 
-    pub fn may_lag(&self) -> bool {
-        self.evaluations.may_lag()
-    }
-
-    pub fn has_lagged(&self, is_clean: bool, is_piped: bool) -> bool {
-        let is_done = is_clean && !self.is_signalled;
-        self.evaluations.has_lagged(is_done, is_piped)
-    }
-
     /// The files, such as `best.pt`, that have changed since the last checkpoint and are no part of the pending one.
     pub fn further_changes(&self) -> impl Iterator<Item = &PathBuf> {
         let is_further = |path: &&PathBuf| {

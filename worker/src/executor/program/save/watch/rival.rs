@@ -6,8 +6,6 @@ use super::evaluations::{Doubt, Place};
 /// `T` stands for a copy of a checkpoint.
 pub(super) struct Rival<T> {
     pub found: Option<T>,
-    /// Whether that one is only a rival if the program's output lags.
-    pub assumes_lag: bool,
     /// The last checkpoint, if the value of the next one may be its own.
     last: Option<T>,
     is_next: bool,
@@ -17,20 +15,16 @@ impl<T> Rival<T> {
     pub fn new() -> Rival<T> {
         Rival {
             found: None,
-            assumes_lag: false,
             last: None,
             is_next: false,
         }
     }
 
     /// Must be called for each checkpoint. `keep` makes a copy of it. Returns the copies that are no longer needed.
-    ///
-    /// - `may_lag`: whether all values may arrive an epoch late.
     pub fn add(
         &mut self,
         place: &Place,
         is_best: bool,
-        may_lag: bool,
         keep: impl FnOnce() -> Option<T>,
     ) -> Vec<T> {
         let doubt = match place {
@@ -38,11 +32,8 @@ impl<T> Rival<T> {
             Place::Start => Some(Doubt::MayBeLater),
             Place::After(_) => None,
         };
-        let assumes_lag = may_lag && doubt.is_none();
-        let doubt = doubt.or(may_lag.then_some(Doubt::MayBeLater));
         let mut unused = Vec::new();
         if is_best {
-            self.assumes_lag = assumes_lag;
             unused.extend(self.found.take());
             self.found = self.last.take_if(|_| doubt == Some(Doubt::MayBeLater));
         }
@@ -66,7 +57,7 @@ mod tests {
     use crate::executor::trial::Position;
 
     /// The number of the rival among checkpoints of which those with `*` are the best so far.
-    fn rival(doubt: Option<Doubt>, may_lag: bool, checkpoints: &str) -> Option<usize> {
+    fn rival(doubt: Option<Doubt>, checkpoints: &str) -> Option<usize> {
         let place = Place::At(Evaluation {
             time: Duration::ZERO,
             position: Position {
@@ -83,17 +74,16 @@ mod tests {
         });
         let mut rival = Rival::new();
         for (number, sign) in checkpoints.chars().enumerate() {
-            rival.add(&place, sign == '*', may_lag, || Some(number));
+            rival.add(&place, sign == '*', || Some(number));
         }
         rival.found
     }
 
     #[test]
     fn the_rival_is_the_neighbour_to_which_the_best_value_may_belong() {
-        assert_eq!(rival(Some(Doubt::MayBeLater), false, "*.*.."), Some(1));
-        assert_eq!(rival(Some(Doubt::MayBeEarlier), false, "*.*.."), Some(3));
-        assert_eq!(rival(Some(Doubt::MayBeEarlier), false, "*.*"), None);
-        assert_eq!(rival(None, false, "*.*.."), None);
-        assert_eq!(rival(None, true, "*.*.."), Some(1));
+        assert_eq!(rival(Some(Doubt::MayBeLater), "*.*.."), Some(1));
+        assert_eq!(rival(Some(Doubt::MayBeEarlier), "*.*.."), Some(3));
+        assert_eq!(rival(Some(Doubt::MayBeEarlier), "*.*"), None);
+        assert_eq!(rival(None, "*.*.."), None);
     }
 }
