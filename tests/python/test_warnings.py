@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+import sys
 
 import pytest
 
@@ -196,7 +197,7 @@ done; sleep 0.3) {pipe}
     spec = {"metrics": PRINTED, "search": search, "checkpoint": {"files": "last.pt"}}
     write_spec(tmp_path, command=["sh", "train.sh", "{lr}"], **spec)
     warnings, bonfire = warnings_of(tmp_path, "run", "tune.yaml"), commands_in(tmp_path)
-    assert ("checkpoint-pipe" in warnings) == warns, warnings
+    assert ("checkpoint-delay" in warnings) == warns, warnings
     assert curve(tmp_path, "best")[-1][1] == 2
     if warns:
         bonfire("trial", "artifact", "get", "best", "possibly-best", "kept")
@@ -204,3 +205,20 @@ done; sleep 0.3) {pipe}
     else:
         bonfire("checkpoint", "export", "best", "best.pt", "--best")
         assert (tmp_path / "best.pt").read_text() == "2\n"
+
+
+@pytest.mark.parametrize("noise", [0, 3_000])
+def test_a_script_that_does_not_flush_its_output_gets_a_warning(tmp_path, noise):
+    (tmp_path / "train.py").write_text(f"""import sys, time
+output = open(1, "w", buffering=4096)
+for epoch, loss in enumerate([3, 1, 2, 4, 5], 1):
+    time.sleep(0.6)
+    print("." * {noise} + f"\\nEpoch {{epoch}} loss {{int(sys.argv[1]) * loss}}", file=output)
+    open("last.pt", "w").write(str(epoch))
+""")
+    spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
+    write_spec(tmp_path, command=[sys.executable, "train.py", "{lr}"], **spec)
+    assert "buffer" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-delay"]
+    if noise:
+        commands_in(tmp_path)("trial", "artifact", "get", "best", "possibly-best", "kept")
+        assert "2" in [file.read_text() for file in tmp_path.glob("kept/?-before/last.pt")]

@@ -29,7 +29,7 @@ use self::environment::Environment;
 use self::preloader::Preloader;
 use self::variables::Variables;
 use super::folder::{Folder, Origin};
-use super::report::log::OnStall;
+use super::report::log::OnWait;
 use super::report::printed::Printed;
 use super::report::sources::{Sources, first_printed_epoch};
 use super::save::shards::Shards;
@@ -148,11 +148,11 @@ pub(super) fn start(
     };
     command.current_dir(&launch.folder.work);
     cores.restrict(&mut command);
-    let on_stall = match &watched {
-        Some(watched) => watched.on_stall(),
+    let on_wait = match &watched {
+        Some(watched) => watched.on_wait(),
         None => Box::new(|_| {}),
     };
-    let child = launch.spawn(command, launcher, preloader, &cores, on_stall)?;
+    let child = launch.spawn(command, launcher, preloader, &cores, on_wait)?;
     Ok(Started {
         folder: launch.folder,
         variables: launch.variables,
@@ -310,7 +310,7 @@ impl<'a> Launch<'a> {
         launcher: Option<Launcher>,
         preloader: Option<&mut Preloader>,
         cores: &Cores,
-        on_stall: OnStall,
+        on_wait: OnWait,
     ) -> Result<Child, AttemptEnd> {
         let metrics = PrintedMetrics::new(&self.program.metrics);
         let metrics = metrics.map_err(|e| failed(Failure::Unusable, e))?;
@@ -342,9 +342,9 @@ impl<'a> Launch<'a> {
                         &output,
                     )
                 };
-                Child::start_with(fork, None, trial, secrets, (on_line, on_stall))
+                Child::start_with(fork, None, trial, secrets, (on_line, on_wait))
             }
-            None => Child::start(command, launcher, trial, secrets, (on_line, on_stall)),
+            None => Child::start(command, launcher, trial, secrets, (on_line, on_wait)),
         };
         started.map_err(|e| match trial.requested_end() {
             Some(save) => AttemptEnd::on_order(save),

@@ -20,14 +20,28 @@ const TAIL_LINES: usize = 1_000;
 /// The pipe is looked at this often. Twice as long without a look is a stall.
 const LOOK_MS: u16 = 50;
 
-/// Gets the times, counted from 1970, at which output may have waited in the pipe.
-pub type OnStall = Box<dyn Fn(Range<Duration>) + Send>;
+/// Buffers of output have at least this size, and are written without a longer pause than this.
+const BLOCK_BYTES_MIN: usize = 4_096;
+const BLOCK_PAUSE_MAX: Duration = Duration::from_millis(10);
+
+/// A sign that lines were printed earlier than they are read. Times are counted from 1970.
+pub enum Wait {
+    /// At these times, output may have waited in the pipe.
+    Stall(Range<Duration>),
+    /// At this time, as much has come at once as a full buffer of the program would hold.
+    Block(Duration),
+}
+
+pub type OnWait = Box<dyn Fn(Wait) + Send>;
 
 /// A pipe that notices when it is not read: the machine is busy, or the log cannot be passed on.
 struct TimedPipe {
     pipe: PipeReader,
     last_look: Duration,
-    on_stall: OnStall,
+    last_read: Duration,
+    /// The bytes since the last pause.
+    block_bytes: usize,
+    on_wait: OnWait,
 }
 
 fn clock() -> Duration {
@@ -43,12 +57,21 @@ impl Read for TimedPipe {
             );
             let before = std::mem::replace(&mut self.last_look, clock());
             if self.last_look > before + 2 * Duration::from_millis(LOOK_MS.into()) {
-                (self.on_stall)(before..self.last_look);
+                (self.on_wait)(Wait::Stall(before..self.last_look));
             }
             if ready != Ok(0) {
-                return self.pipe.read(buffer);
+                break;
             }
         }
+        let count = self.pipe.read(buffer)?;
+        if self.last_look > self.last_read + BLOCK_PAUSE_MAX {
+            self.block_bytes = 0;
+        }
+        if (self.block_bytes + 1..=self.block_bytes + count).contains(&BLOCK_BYTES_MIN) {
+            (self.on_wait)(Wait::Block(self.last_look));
+        }
+        (self.last_read, self.block_bytes) = (self.last_look, self.block_bytes + count);
+        Ok(count)
     }
 }
 
@@ -65,12 +88,14 @@ impl Log {
         pipe: PipeReader,
         secrets: Vec<String>,
         on_output: impl Fn() + Send + 'static,
-        (mut on_line, on_stall): (impl FnMut(&str) + Send + 'static, OnStall),
+        (mut on_line, on_wait): (impl FnMut(&str) + Send + 'static, OnWait),
     ) -> io::Result<Log> {
         let pipe = TimedPipe {
             pipe,
             last_look: clock(),
-            on_stall,
+            last_read: Duration::ZERO,
+            block_bytes: 0,
+            on_wait,
         };
         let thread = std::thread::Builder::new().name("log".into());
         let thread = thread.spawn(move || {
@@ -171,7 +196,7 @@ fn last_shown(line: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn ignored() -> (impl FnMut(&str), OnStall) {
+    fn ignored() -> (impl FnMut(&str), OnWait) {
         (|_: &str| {}, Box::new(|_| {}))
     }
 
@@ -184,14 +209,18 @@ mod tests {
             begins.send(clock()).unwrap();
             std::thread::sleep(3 * Duration::from_millis(LOOK_MS.into()));
         };
-        let on_stall: OnStall = Box::new(move |stall| sender.send(stall).unwrap());
-        let log = Log::start(pipe, Vec::new(), || {}, (on_line, on_stall)).unwrap();
+        let on_wait: OnWait = Box::new(move |stall| sender.send(stall).unwrap());
+        let log = Log::start(pipe, Vec::new(), || {}, (on_line, on_wait)).unwrap();
         writer.write_all(b"first\n").unwrap();
         let held_up = begun.recv().unwrap();
         writer.write_all(b"second\n").unwrap();
         drop(writer);
         log.finish();
-        assert!(stalls.iter().any(|stall| stall.contains(&held_up)));
+        assert!(
+            stalls
+                .iter()
+                .any(|wait| matches!(wait, Wait::Stall(times) if times.contains(&held_up)))
+        );
     }
 
     #[test]

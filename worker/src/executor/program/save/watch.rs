@@ -33,7 +33,7 @@ use self::stall::Stalls;
 use super::shards::delete;
 use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{Folder, Origin};
-use crate::executor::program::report::log::OnStall;
+use crate::executor::program::report::log::{OnWait, Wait};
 use crate::executor::program::team::Handle;
 use crate::executor::trial::Trial;
 use crate::machine::process::relay;
@@ -77,7 +77,7 @@ enum Event {
     /// With whether the program has printed it.
     Evaluated(Evaluation, bool),
     Moved(Duration),
-    Stalled(Range<Duration>),
+    Waited(Wait),
     Hurried,
     Signalled,
     Ended(Exit),
@@ -181,10 +181,10 @@ impl Watcher {
     }
 
     /// For the reader of the program's output.
-    pub fn on_stall(&self) -> OnStall {
+    pub fn on_wait(&self) -> OnWait {
         let events = self.events.clone();
         // Fails only after the program's end.
-        Box::new(move |times| drop(events.send(Event::Stalled(times))))
+        Box::new(move |wait| drop(events.send(Event::Waited(wait))))
     }
 
     /// There is an order to end the program.
@@ -283,7 +283,8 @@ impl Watch {
                     self.add_evaluation(evaluation);
                 }
                 Ok(Event::Moved(time)) => self.progress.add_move(time),
-                Ok(Event::Stalled(times)) => self.progress.add_stall(times),
+                Ok(Event::Waited(Wait::Stall(times))) => self.progress.add_stall(times),
+                Ok(Event::Waited(Wait::Block(time))) => self.delayed.add_block(time),
                 Ok(Event::Hurried) => self.progress.hurry(),
                 Ok(Event::Signalled) => self.progress.interrupt(),
                 Ok(Event::Ended(exit)) => {
@@ -429,9 +430,10 @@ impl Watch {
             unused.parent().into_iter().for_each(delete);
         }
         let spare = self.saves.join(format!("delayed-{}", self.count));
-        let keep = |_| self.copies.arrange(&origin, &parts, &spare).ok();
-        let copy = self.relay.as_ref().and_then(keep);
-        self.delayed.add_save(start, copy.map(Spare).map(Arc::new));
+        let keep = || self.copies.arrange(&origin, &parts, &spare).ok();
+        let may_be_delayed = self.relay.is_some() || self.delayed.may_be_buffered();
+        let copy = may_be_delayed.then(keep).flatten().map(Spare);
+        self.delayed.add_save(start, copy.map(Arc::new));
         match self.copies.arrange(&origin, &parts, &folder) {
             Ok(copy) => {
                 let found = Found {

@@ -9,7 +9,7 @@ use super::checkpoint::PendingCheckpoint;
 use super::shards::delete;
 use super::watch::{Activity, Doubt, Evaluation, Exit, Found, Place, Watcher};
 use crate::executor::program::Run;
-use crate::executor::program::report::log::OnStall;
+use crate::executor::program::report::log::OnWait;
 use crate::executor::program::report::metrics::MetricsLine;
 use crate::executor::trial::Position;
 
@@ -53,8 +53,8 @@ pub struct Watched {
 }
 
 impl Watched {
-    pub fn on_stall(&self) -> OnStall {
-        self.watcher.on_stall()
+    pub fn on_wait(&self) -> OnWait {
+        self.watcher.on_wait()
     }
 
     /// `saved_step`: that of the checkpoint from which the program continues.

@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 
 use super::container::{Launcher, Running};
 use crate::executor::program::report::exception::reason_line;
-use crate::executor::program::report::log::{Log, OnStall};
+use crate::executor::program::report::log::{Log, OnWait};
 use crate::executor::trial::Trial;
 use crate::machine::process::memory::{has_new_oom_kill, kernel_oom_kills};
 use crate::machine::process::tree::{self, descendants, kill_descendants};
@@ -45,7 +45,7 @@ impl Child {
         launcher: Option<Launcher>,
         trial: &Trial<'_>,
         secrets: Vec<String>,
-        readers: (impl FnMut(&str) + Send + 'static, OnStall),
+        readers: (impl FnMut(&str) + Send + 'static, OnWait),
     ) -> io::Result<Child> {
         let spawn = move |output: PipeWriter| {
             command
@@ -65,7 +65,7 @@ impl Child {
         launcher: Option<Launcher>,
         trial: &Trial<'_>,
         secrets: Vec<String>,
-        readers: (impl FnMut(&str) + Send + 'static, OnStall),
+        readers: (impl FnMut(&str) + Send + 'static, OnWait),
     ) -> io::Result<Child> {
         let (container, pipe) = launcher.unzip();
         let (reader, writer) = pipe.map_or_else(io::pipe, Ok)?;

@@ -21,6 +21,10 @@ pub(super) struct Delayed<T> {
     newest: Vec<T>,
     saves: Times,
     values: Times,
+    /// When output has last come in a block, and how often values have arrived with and without one.
+    last_block: Option<Duration>,
+    with_block: u64,
+    without_block: u64,
 }
 
 struct Value<T> {
@@ -54,13 +58,26 @@ impl<T: Clone> Delayed<T> {
             newest: Vec::new(),
             saves: Times::default(),
             values: Times::default(),
+            last_block: None,
+            with_block: 0,
+            without_block: 0,
         }
+    }
+
+    pub fn add_block(&mut self, time: Duration) {
+        self.last_block = Some(time);
     }
 
     /// Takes a value that the program has printed.
     pub fn add_value(&mut self, evaluation: &Evaluation) {
         if !evaluation.is_repeat {
             self.settle();
+            let is_near = |time: Duration| evaluation.time <= time + DELAY_MAX;
+            if !self.values.last.is_some_and(is_near) {
+                let has_block = self.last_block.is_some_and(is_near);
+                self.with_block += u64::from(has_block);
+                self.without_block += u64::from(!has_block);
+            }
             self.values.add(evaluation.time);
         }
         self.latest = Some(Value {
@@ -83,6 +100,20 @@ impl<T: Clone> Delayed<T> {
             copies.push(copy.clone());
             copies.drain(..copies.len().saturating_sub(KEPT));
         }
+    }
+
+    /// Whether the output so far fits a program that does not flush it. Its last values come without a block.
+    pub fn may_be_buffered(&self) -> bool {
+        self.last_block.is_some() && self.with_block >= self.without_block
+    }
+
+    /// Whether most values have come in blocks, or all of them together and after several saves.
+    pub fn is_buffered(&self) -> bool {
+        let has_waited = |(save, value): (Duration, Duration)| save + DELAY_MAX < value;
+        let are_together = self.with_block + self.without_block == 1;
+        let before_last = self.saves.before_last.zip(self.values.before_last);
+        (self.with_block > 0 && self.may_be_buffered())
+            || (are_together && before_last.is_some_and(has_waited))
     }
 
     /// Whether values may have come too late for their checkpoints.
@@ -129,10 +160,13 @@ mod tests {
     use crate::executor::trial::Position;
 
     /// Times are in seconds, and a checkpoint is named by its time. It counts just before the next save.
-    fn after(saves: &[u64], values: &[u64], best: u64) -> Delayed<u64> {
+    fn after(saves: &[u64], values: &[u64], blocks: &[u64], best: u64) -> Delayed<u64> {
         let mut delayed = Delayed::new(Goal::Minimize, None);
         for now in 0..100 {
-            if values.contains(&now) {
+            if blocks.contains(&now) {
+                delayed.add_block(Duration::from_secs(now));
+            }
+            for _ in values.iter().filter(|time| **time == now) {
                 delayed.add_value(&Evaluation {
                     time: Duration::from_secs(now),
                     position: Position {
@@ -159,12 +193,25 @@ mod tests {
     fn the_best_checkpoint_is_kept_for_any_delay_below_two_epochs() {
         let saves = [10, 20, 30, 40, 50];
         for (delay, best) in (0..20).flat_map(|delay| saves.map(|best| (delay, best))) {
-            let kept = after(&saves, &saves.map(|save| save + delay), best + delay).finish();
+            let kept = after(&saves, &saves.map(|save| save + delay), &[], best + delay).finish();
             assert!(
                 kept.contains(&best) && kept.len() <= KEPT,
                 "{delay} {best}: {kept:?}"
             );
         }
+    }
+
+    #[test]
+    fn values_in_blocks_or_all_at_once_show_a_buffer() {
+        let is_buffered =
+            |blocks: &[u64], values: &[u64]| after(&[10, 20, 30], values, blocks, 0).is_buffered();
+        assert!(is_buffered(&[15, 28], &[15, 28, 30]));
+        assert!(is_buffered(&[], &[30, 30, 30]));
+        assert!(!is_buffered(&[], &[10, 20, 30]));
+        assert!(!is_buffered(&[], &[30]));
+        // The description of a model, and a long report with one of the values.
+        assert!(!is_buffered(&[1], &[10]));
+        assert!(!is_buffered(&[1, 30], &[10, 20, 30]));
     }
 
     #[test]
@@ -193,7 +240,7 @@ mod tests {
             ),
         ];
         for (name, saves, values, expected) in cases {
-            let delayed = after(saves, values, 0);
+            let delayed = after(saves, values, &[], 0);
             assert_eq!(delayed.is_possible(true), expected, "{name}");
             assert_eq!(delayed.is_possible(false), !values.is_empty(), "{name}");
         }

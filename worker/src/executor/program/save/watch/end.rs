@@ -13,8 +13,8 @@ the epoch in a line of its own when it begins, or call bonfire.save";
 const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
 the trial continues without that value. To avoid that, save after the validation";
 
-const DELAYED_OUTPUT: &str = "If that delays lines, checkpoints have the value of an earlier epoch; with a delay below two epochs, the best \
-weights are among the trial's files, in possibly-best. To make it certain, remove the pipe, or call bonfire.save";
+const DELAYED_OUTPUT: &str = "If that delays its lines, checkpoints have the value of an earlier epoch; the best weights may then be among the \
+trial's files, in possibly-best. To make it certain, call bonfire.save, or";
 
 /// A copy of a checkpoint in a folder of its own, which is deleted with it.
 pub(super) struct Spare(pub PathBuf);
@@ -52,19 +52,7 @@ impl Watch {
         {
             self.keep(&copy, Path::new(RIVAL));
         }
-        let is_done = exit == Exit::Clean && !self.progress.is_signalled();
-        let copies = self.delayed.finish();
-        if let Some(relay) = self
-            .relay
-            .take()
-            .filter(|_| self.delayed.is_possible(is_done))
-        {
-            let text = format!("the program's output passes through {relay:?}. {DELAYED_OUTPUT}");
-            self.outbox.warn("checkpoint-pipe", &text);
-            for (number, copy) in (1..).zip(copies.iter().rev()) {
-                self.keep(&copy.0, &Path::new(RIVAL).join(format!("{number}-before")));
-            }
-        }
+        self.check_delay(exit);
         for path in self
             .progress
             .further_changes()
@@ -82,6 +70,30 @@ impl Watch {
                 self.patterns[0]
             ),
             (None, _) => {}
+        }
+    }
+
+    /// Warns if the program's lines may have been delayed, and keeps the checkpoints that may then be the best.
+    fn check_delay(&mut self, exit: Exit) {
+        let copies = self.delayed.finish();
+        if !self
+            .delayed
+            .is_possible(exit == Exit::Clean && !self.progress.is_signalled())
+        {
+            return;
+        }
+        let text = match &self.relay {
+            Some(relay) => format!(
+                "the program's output passes through {relay:?}. {DELAYED_OUTPUT} remove the pipe"
+            ),
+            None if self.delayed.is_buffered() => format!(
+                "the program's output seems to wait in a buffer. {DELAYED_OUTPUT} flush each line, as python -u and stdbuf -oL do"
+            ),
+            None => return,
+        };
+        self.outbox.warn("checkpoint-delay", &text);
+        for (number, copy) in (1..).zip(copies.iter().rev()) {
+            self.keep(&copy.0, &Path::new(RIVAL).join(format!("{number}-before")));
         }
     }
 
