@@ -207,18 +207,19 @@ done; sleep 0.3) {pipe}
         assert (tmp_path / "best.pt").read_text() == "2\n"
 
 
-@pytest.mark.parametrize("noise", [0, 3_000])
-def test_a_script_that_does_not_flush_its_output_gets_a_warning(tmp_path, noise):
+@pytest.mark.parametrize(("noise", "flushes"), [(0, False), (3_000, False), (0, True)])
+def test_a_script_that_does_not_flush_its_values_gets_a_warning(tmp_path, noise, flushes):
     (tmp_path / "train.py").write_text(f"""import sys, time
 output = open(1, "w", buffering=4096)
 for epoch, loss in enumerate([3, 1, 2, 4, 5], 1):
     time.sleep(0.6)
+    print("trained", file=output, flush={flushes})
     print("." * {noise} + f"\\nEpoch {{epoch}} loss {{int(sys.argv[1]) * loss}}", file=output)
     open("last.pt", "w").write(str(epoch))
 """)
     spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
     write_spec(tmp_path, command=[sys.executable, "train.py", "{lr}"], **spec)
     assert "buffer" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-delay"]
-    if noise:
+    if noise or flushes:
         commands_in(tmp_path)("trial", "artifact", "get", "best", "possibly-best", "kept")
         assert "2" in [file.read_text() for file in tmp_path.glob("kept/?-before/last.pt")]

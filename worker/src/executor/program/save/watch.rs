@@ -127,7 +127,7 @@ impl Watcher {
         let (events, received) = channel();
         let (sender, found) = channel();
         let goal = trial.spec.objective.goal;
-        let best = restored.as_ref().and_then(|origin| origin.best.clone());
+        let started = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let watch = Watch {
             patterns: program.checkpoint_files.clone(),
             spool: trial.begin.spool.clone(),
@@ -141,14 +141,14 @@ impl Watcher {
             progress: Progress::new(files, path, !trial.spec.objective.metric.is_empty())
                 .with_processes(processes)
                 .with_delays(restored.as_ref().and_then(|origin| origin.delays))
-                .with_start(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
+                .with_start(started),
             copies: Copies::new(
                 folder.work.clone(),
                 trial.begin.spool.join("copies"),
                 processes,
             ),
-            delayed: Delayed::new(goal, best.as_ref().map(|(_, value)| *value)),
-            best,
+            delayed: Delayed::new(goal, started),
+            best: restored.and_then(|origin| origin.best),
             writers: BTreeSet::new(),
             relay: None,
             count: 0,
@@ -431,9 +431,8 @@ impl Watch {
         }
         let spare = self.saves.join(format!("delayed-{}", self.count));
         let keep = || self.copies.arrange(&origin, &parts, &spare).ok();
-        let may_be_delayed = self.relay.is_some() || self.delayed.may_be_buffered();
-        let copy = may_be_delayed.then(keep).flatten().map(Spare);
-        self.delayed.add_save(start, copy.map(Arc::new));
+        let keep = || keep().map(Spare).map(Arc::new);
+        self.delayed.add_save(start, self.relay.is_some(), keep);
         match self.copies.arrange(&origin, &parts, &folder) {
             Ok(copy) => {
                 let found = Found {

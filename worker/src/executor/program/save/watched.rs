@@ -32,8 +32,8 @@ metrics read only the final value, or call bonfire.save after the validation";
 const UNDECIDED_VALUE: &str = "a checkpoint has no value, because two evaluations fit it equally well. So it is not kept as the best one, \
 and its epoch may be off by one. To make it certain, call bonfire.save";
 
-const HELD_OUTPUT: &str = "the values of two epochs have arrived at once, so a pipe seems to hold back the program's output. Checkpoints \
-may then have no value or that of another epoch, and the best weights may not be kept. Remove the pipe, or call bonfire.save";
+const HELD_OUTPUT: &str = "the values of two epochs have arrived at once, so a pipe or buffer seems to hold back the program's output. Checkpoints \
+may then have no value or that of another epoch, and the best weights may not be kept. Remove the pipe, flush, or call bonfire.save";
 
 pub struct Watched {
     watcher: Watcher,

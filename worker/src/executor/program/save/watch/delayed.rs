@@ -7,13 +7,16 @@ use bonfire_domain::search::Goal;
 
 use super::evaluations::{DELAY_MAX, Evaluation};
 
-/// Number of checkpoints that are kept from before the best value. They cover delays below that many epochs.
+/// Number of checkpoints that are kept from before the best value. They cover delays of fewer saves than that.
 const KEPT: usize = 2;
+/// With more saves than that ahead of its values, a program saves several times in an epoch.
+const SAVES_AHEAD_MAX: u64 = 2;
 
 /// `T` stands for a shared copy of a checkpoint.
 pub(super) struct Delayed<T> {
     goal: Goal,
-    /// Also from earlier attempts.
+    /// When the program was started.
+    started: Duration,
     best_value: Option<f64>,
     best: Option<Value<T>>,
     /// A running mean may still replace it.
@@ -36,23 +39,28 @@ struct Value<T> {
 
 #[derive(Default)]
 struct Times {
+    count: u64,
     first: Option<Duration>,
+    second: Option<Duration>,
     before_last: Option<Duration>,
     last: Option<Duration>,
 }
 
 impl Times {
     fn add(&mut self, time: Duration) {
+        self.count += 1;
+        self.second = self.second.or(self.first.and(Some(time)));
         self.first.get_or_insert(time);
         self.before_last = self.last.replace(time);
     }
 }
 
 impl<T: Clone> Delayed<T> {
-    pub fn new(goal: Goal, best_value: Option<f64>) -> Delayed<T> {
+    pub fn new(goal: Goal, started: Duration) -> Delayed<T> {
         Delayed {
             goal,
-            best_value,
+            started,
+            best_value: None,
             best: None,
             latest: None,
             newest: Vec::new(),
@@ -87,10 +95,17 @@ impl<T: Clone> Delayed<T> {
         });
     }
 
-    /// A checkpoint often only counts after the values that follow it.
-    pub fn add_save(&mut self, start: Duration, copy: Option<T>) {
+    /// A checkpoint often only counts after the values that follow it. `keep` makes a copy of it.
+    ///
+    /// - `has_relay`: whether the output passes through a process that may delay it.
+    pub fn add_save(&mut self, start: Duration, has_relay: bool, keep: impl FnOnce() -> Option<T>) {
         self.saves.add(start);
-        let Some(copy) = copy else { return };
+        if !(has_relay || self.fits_blocks() || self.fits_late_flush()) {
+            self.newest.clear();
+            let values = self.best.iter_mut().chain(&mut self.latest);
+            return values.for_each(|value| value.copies.clear());
+        }
+        let Some(copy) = keep() else { return };
         let values = self.best.iter_mut().chain(&mut self.latest);
         let later = values.filter(|value| start <= value.time + DELAY_MAX);
         for copies in later
@@ -102,18 +117,47 @@ impl<T: Clone> Delayed<T> {
         }
     }
 
-    /// Whether the output so far fits a program that does not flush it. Its last values come without a block.
-    pub fn may_be_buffered(&self) -> bool {
+    /// Whether the output so far fits a buffer that is written when it is full. Its last values come without a block.
+    fn fits_blocks(&self) -> bool {
         self.last_block.is_some() && self.with_block >= self.without_block
     }
 
-    /// Whether most values have come in blocks, or all of them together and after several saves.
-    pub fn is_buffered(&self) -> bool {
+    /// Whether it fits a buffer that something flushes just before the next save: the first value has only come with the second save.
+    /// A program that saves once before it trains looks the same, until it ends.
+    fn fits_late_flush(&self) -> bool {
+        let is_late = |value: Duration| {
+            self.saves
+                .first
+                .is_some_and(|save| save + DELAY_MAX < value)
+                && self
+                    .saves
+                    .second
+                    .is_none_or(|save| save <= value + DELAY_MAX)
+        };
+        self.values.first.is_none_or(is_late)
+            && self.saves.count <= self.values.count + SAVES_AHEAD_MAX
+    }
+
+    /// Whether most values have come in blocks, or all together after several saves, or each with the next save.
+    pub fn is_buffered(&self, is_done: bool) -> bool {
         let has_waited = |(save, value): (Duration, Duration)| save + DELAY_MAX < value;
         let are_together = self.with_block + self.without_block == 1;
         let before_last = self.saves.before_last.zip(self.values.before_last);
-        (self.with_block > 0 && self.may_be_buffered())
+        // At its own end, a program that has also saved before its training has one save more than values.
+        let is_late = self.fits_late_flush()
+            && self.has_trained_first()
+            && (!is_done || self.saves.count <= self.values.count);
+        (self.with_block > 0 && self.fits_blocks())
             || (are_together && before_last.is_some_and(has_waited))
+            || is_late
+    }
+
+    /// Whether there was time for an epoch before the first save.
+    fn has_trained_first(&self) -> bool {
+        let saves = self.saves.first.zip(self.saves.second);
+        saves.is_some_and(|(first, second)| {
+            first.saturating_sub(self.started) >= second.saturating_sub(first) / 2
+        })
     }
 
     /// Whether values may have come too late for their checkpoints.
@@ -161,7 +205,7 @@ mod tests {
 
     /// Times are in seconds, and a checkpoint is named by its time. It counts just before the next save.
     fn after(saves: &[u64], values: &[u64], blocks: &[u64], best: u64) -> Delayed<u64> {
-        let mut delayed = Delayed::new(Goal::Minimize, None);
+        let mut delayed = Delayed::new(Goal::Minimize, Duration::ZERO);
         for now in 0..100 {
             if blocks.contains(&now) {
                 delayed.add_block(Duration::from_secs(now));
@@ -183,7 +227,7 @@ mod tests {
                 });
             }
             if let Some(save) = saves.iter().find(|save| **save + 9 == now) {
-                delayed.add_save(Duration::from_secs(*save), Some(*save));
+                delayed.add_save(Duration::from_secs(*save), true, || Some(*save));
             }
         }
         delayed
@@ -203,8 +247,9 @@ mod tests {
 
     #[test]
     fn values_in_blocks_or_all_at_once_show_a_buffer() {
-        let is_buffered =
-            |blocks: &[u64], values: &[u64]| after(&[10, 20, 30], values, blocks, 0).is_buffered();
+        let is_buffered = |blocks: &[u64], values: &[u64]| {
+            after(&[10, 20, 30], values, blocks, 0).is_buffered(true)
+        };
         assert!(is_buffered(&[15, 28], &[15, 28, 30]));
         assert!(is_buffered(&[], &[30, 30, 30]));
         assert!(!is_buffered(&[], &[10, 20, 30]));
@@ -212,6 +257,24 @@ mod tests {
         // The description of a model, and a long report with one of the values.
         assert!(!is_buffered(&[1], &[10]));
         assert!(!is_buffered(&[1, 30], &[10, 20, 30]));
+    }
+
+    #[test]
+    fn a_first_value_at_the_second_save_shows_a_buffer_unless_the_first_save_is_untrained() {
+        let is_buffered = |saves: &[u64], values: &[u64], is_done| {
+            after(saves, values, &[], 0).is_buffered(is_done)
+        };
+        assert!(is_buffered(&[10, 20, 30], &[20, 30, 35], true));
+        assert!(is_buffered(&[10, 20, 30], &[20, 30], false));
+        assert!(!is_buffered(&[10, 20, 30], &[20, 30], true));
+        assert!(!is_buffered(&[1, 11, 21], &[11, 21], false));
+        // It validates after each save, or saves twice in an epoch.
+        assert!(!is_buffered(&[10, 20, 30], &[14, 24, 34], false));
+        assert!(!is_buffered(
+            &[10, 20, 30, 40, 50, 60],
+            &[20, 40, 60],
+            false
+        ));
     }
 
     #[test]

@@ -76,17 +76,15 @@ impl Watch {
     /// Warns if the program's lines may have been delayed, and keeps the checkpoints that may then be the best.
     fn check_delay(&mut self, exit: Exit) {
         let copies = self.delayed.finish();
-        if !self
-            .delayed
-            .is_possible(exit == Exit::Clean && !self.progress.is_signalled())
-        {
+        let is_done = exit == Exit::Clean && !self.progress.is_signalled();
+        if !self.delayed.is_possible(is_done) {
             return;
         }
         let text = match &self.relay {
             Some(relay) => format!(
                 "the program's output passes through {relay:?}. {DELAYED_OUTPUT} remove the pipe"
             ),
-            None if self.delayed.is_buffered() => format!(
+            None if self.delayed.is_buffered(is_done) => format!(
                 "the program's output seems to wait in a buffer. {DELAYED_OUTPUT} flush each line, as python -u and stdbuf -oL do"
             ),
             None => return,
