@@ -17,7 +17,6 @@ pub(super) struct Delayed<T> {
     goal: Goal,
     /// When the program was started.
     started: Duration,
-    best_value: Option<f64>,
     best: Option<Value<T>>,
     /// A running mean may still replace it.
     latest: Option<Value<T>>,
@@ -33,7 +32,7 @@ pub(super) struct Delayed<T> {
 struct Value<T> {
     time: Duration,
     number: Option<f64>,
-    /// The last checkpoints before it has arrived.
+    /// The last checkpoints that were begun before it arrived.
     copies: Vec<T>,
 }
 
@@ -60,7 +59,6 @@ impl<T: Clone> Delayed<T> {
         Delayed {
             goal,
             started,
-            best_value: None,
             best: None,
             latest: None,
             newest: Vec::new(),
@@ -100,6 +98,7 @@ impl<T: Clone> Delayed<T> {
     /// - `has_relay`: whether the output passes through a process that may delay it.
     pub fn add_save(&mut self, start: Duration, has_relay: bool, keep: impl FnOnce() -> Option<T>) {
         self.saves.add(start);
+        // Without a sign of a delay, copies would only take space.
         if !(has_relay || self.fits_blocks() || self.fits_late_flush()) {
             self.newest.clear();
             let values = self.best.iter_mut().chain(&mut self.latest);
@@ -122,7 +121,7 @@ impl<T: Clone> Delayed<T> {
         self.last_block.is_some() && self.with_block >= self.without_block
     }
 
-    /// Whether it fits a buffer that something flushes just before the next save: the first value has only come with the second save.
+    /// Whether the output fits a buffer that is flushed just before each save: the first value has only come with the second save.
     /// A program that saves once before it trains looks the same, until it ends.
     fn fits_late_flush(&self) -> bool {
         let is_late = |value: Duration| {
@@ -189,10 +188,9 @@ impl<T: Clone> Delayed<T> {
         let Some(latest) = self.latest.take() else {
             return;
         };
-        let is_best =
-            |number| (self.best_value).is_none_or(|best| self.goal.order(number, best).is_lt());
+        let best = self.best.as_ref().and_then(|best| best.number);
+        let is_best = |number| best.is_none_or(|best| self.goal.order(number, best).is_lt());
         if latest.number.is_some_and(is_best) {
-            self.best_value = latest.number;
             self.best = Some(latest);
         }
     }
