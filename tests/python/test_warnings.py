@@ -218,8 +218,70 @@ for epoch, loss in enumerate([3, 1, 2, 4, 5], 1):
     open("last.pt", "w").write(str(epoch))
 """)
     spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
-    write_spec(tmp_path, command=[sys.executable, "train.py", "{lr}"], **spec)
-    assert "buffer" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-delay"]
+    # With -I, only the times show the buffer.
+    write_spec(tmp_path, command=[sys.executable, "-I", "train.py", "{lr}"], **spec)
+    assert "seems to wait in a buffer" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-delay"]
     if noise or flushes:
         commands_in(tmp_path)("trial", "artifact", "get", "best", "possibly-best", "kept")
         assert "2" in [file.read_text() for file in tmp_path.glob("kept/?-before/last.pt")]
+
+
+# Both evaluate before they train, and flush once in each epoch. So they look like a script that counts from 0.
+LATE_PYTHON = """import io, os, sys, time
+output = eval(sys.argv[1])
+if sys.argv[2] == "stdout":
+    sys.stdout = output
+print("Epoch 0 loss 9", file=output)
+for epoch, loss in enumerate([3, 1, 2, 4, 5, 6, 7, 8], 1):
+    time.sleep(1)
+    print("trained", file=output, flush=True)
+    print(f"Epoch {epoch} loss {loss}", file=output)
+    with open("last.pt", "w") as file:
+        file.write(str(loss))
+"""
+LATE_PERL = """print "Epoch 0 loss 9\\n";
+for $loss (3, 1, 2, 4, 5, 6, 7, 8) {
+  sleep 1; $| = 1; $| = 0; $epoch++; print "Epoch $epoch loss $loss\\n";
+  open FILE, ">last.pt"; print FILE $loss; close FILE;
+}
+"""
+
+
+@pytest.mark.parametrize("is_prompt", [True, False])
+def test_a_buffer_that_is_flushed_once_in_each_epoch_loses_no_weights(tmp_path, is_prompt):
+    (tmp_path / "late.py").write_text(LATE_PYTHON)
+    (tmp_path / "late.pl").write_text(LATE_PERL)
+    prompt = [
+        "python3 late.py 'io.TextIOWrapper(sys.stdout.buffer)' stdout",
+        "python3 late.py 'os.fdopen(1, \"w\")' stdout",
+    ]
+    late = [
+        "python3 late.py 'io.TextIOWrapper(sys.stdout.buffer)' own",
+        "python3 late.py 'os.fdopen(1, \"w\")' own",
+        "stdbuf -oL perl late.pl",
+    ]
+    commands = prompt if is_prompt else late
+    (tmp_path / "train.sh").write_text(
+        "case $1 in\n" + "".join(f"{n}) {c};;\n" for n, c in enumerate(commands)) + "esac"
+    )
+    search = grid({"kind": "plateau", "patience": 1}, case=list(range(len(commands))))
+    spec = {"metrics": PRINTED, "search": search, "checkpoint": {"files": "last.pt"}}
+    write_spec(tmp_path, command=["sh", "train.sh", "{case}"], **spec)
+    warnings, bonfire = warnings_of(tmp_path, "run", "tune.yaml", "--slots=3"), commands_in(tmp_path)
+    assert ("checkpoint-delay" not in warnings) == is_prompt, warnings
+    for number, command in enumerate(commands):
+        if is_prompt:
+            bonfire("checkpoint", "export", f"last/{number}", f"best-{number}", "--best")
+            assert (tmp_path / f"best-{number}").read_text() == "1", command
+        else:
+            bonfire("trial", "artifact", "get", f"last/{number}", "possibly-best", f"kept-{number}")
+            assert "1" in [file.read_text() for file in tmp_path.glob(f"kept-{number}/?-before/last.pt")], command
+
+
+def test_python_that_cannot_be_observed_gets_a_warning_but_no_copies(tmp_path):
+    (tmp_path / "late.py").write_text(LATE_PYTHON)
+    search = grid({"kind": "plateau", "patience": 1}, seed=[1])
+    spec = {"metrics": PRINTED, "search": search, "checkpoint": {"files": "last.pt"}}
+    write_spec(tmp_path, command=["sh", "-c", "PYTHONPATH=. python3 late.py sys.stdout own"], **spec)
+    assert "PYTHONPATH" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-delay"]
+    assert "possibly-best" not in commands_in(tmp_path)("trial", "artifact", "list", "best")

@@ -1,5 +1,7 @@
 //! This process and others: their memory, descendants, priority and environment.
 
+pub mod buffer;
+pub mod details;
 pub mod first;
 pub mod memory;
 pub mod relay;

@@ -3,11 +3,13 @@
 `events`: writers of event files flush each event. Otherwise a value could arrive two minutes after
 its checkpoint, or be lost at a pause.
 `rate`: an optimiser of a fork goes on with the learning rate that it has loaded.
+`output`: a new sys.stdout or sys.stderr flushes each line. PYTHONUNBUFFERED only holds for the first.
 """
 
 # ruff: noqa: B905, programs may have a Python without zip(strict=)
 from __future__ import annotations
 
+import io
 import json
 import os
 import sys
@@ -88,6 +90,79 @@ def _adapt_optimizer(module: ModuleType) -> None:
     module.Optimizer.load_state_dict = load_state_dict
 
 
+class _Output:
+    """Makes new standard streams line-buffered, and shows the worker other buffers of the output."""
+
+    def __init__(self) -> None:
+        self.files = [os.fstat(1), os.fstat(2)]
+        # The names of the file objects that write to the output, and are not standard streams.
+        self.others: set[object] = set()
+        # See `MARK` in buffer.rs.
+        self.marks: list[int] = []
+
+    def show(self) -> None:
+        while len(self.marks) > 1 + bool(self.others):
+            os.close(self.marks.pop())
+        while len(self.marks) < 1 + bool(self.others):
+            self.marks.append(os.open(__file__, os.O_RDONLY))
+
+    def has(self, file: int | str) -> bool:
+        return any(os.path.samestat(os.stat(file), output) for output in self.files)
+
+    def add(self, name: int | str, file: int | str) -> None:
+        with suppress(OSError, ValueError, OverflowError):
+            if self.has(file):
+                self.others.add(name)
+                self.show()
+
+    def adopt(self, stream: object) -> None:
+        with suppress(OSError, ValueError, RuntimeError):
+            if isinstance(stream, io.TextIOWrapper) and self.has(stream.fileno()):
+                stream.reconfigure(line_buffering=True)
+                self.others.discard(getattr(stream, "name", None))
+                self.show()
+
+    def notice_wrappers(self, raw: Any) -> None:
+        """A new TextIOWrapper asks its file whether it is seekable."""
+        name, number, seekable = raw.name, raw.fileno(), raw.seekable
+
+        def note() -> Any:
+            self.add(name, number)
+            return seekable()
+
+        raw.seekable = note
+
+    def watch(self) -> None:
+        """Python has no hook for a new sys.stdout, so it is noticed at the next audit event of any kind."""
+        system = vars(sys)
+        stdout, stderr = system["stdout"], system["stderr"]
+
+        # It runs for each call of id(), among others, so it must be quick.
+        def on_event(event: str, arguments: tuple[Any, ...]) -> None:
+            nonlocal stdout, stderr
+            if system.get("stdout") is not stdout:
+                stdout = system.get("stdout")
+                # At its end, Python sets the streams to None, and then clears the modules.
+                if stdout is not None:
+                    self.adopt(stdout)
+            if system.get("stderr") is not stderr:
+                stderr = system.get("stderr")
+                if stderr is not None:
+                    self.adopt(stderr)
+            if event == "open" and arguments[1] in ("w", "a", "wb", "ab"):
+                file = arguments[0]
+                is_device = isinstance(file, str) and file.startswith(("/dev/", "/proc/"))
+                if is_device or isinstance(file, int):
+                    self.add(file, file)
+
+        for stream in (stdout, stderr):
+            self.notice_wrappers(stream.buffer)
+        if not stdout.write_through:
+            self.others.add("without PYTHONUNBUFFERED")
+        sys.addaudithook(on_event)
+        self.show()
+
+
 _ADAPTERS: dict[str, tuple[str, Callable[[ModuleType], None]]] = {
     "tensorboard.summary.writer.record_writer": ("events", _adapt_writer),
     "tensorboardX.record_writer": ("events", _adapt_writer),
@@ -124,6 +199,10 @@ class _Finder:
         return spec
 
 
+if "output" in os.environ.get("BONFIRE_OBSERVE", "") and sys.hexversion >= 0x03080000:
+    # The output may be closed or missing.
+    with suppress(OSError, AttributeError):
+        _Output().watch()
 sys.meta_path.insert(0, _Finder())
 # The preloader of a function has imported its libraries before.
 for _name in filter(_is_wanted, list(sys.modules)):

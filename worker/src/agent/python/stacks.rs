@@ -12,6 +12,7 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::machine::process::details::{is_python, open_files, words_of};
 use crate::machine::process::tree;
 use crate::protocol::secrets::redact;
 use crate::protocol::spool::python_dir;
@@ -80,24 +81,11 @@ pub async fn collect_stacks(pids: Vec<u32>, work: &Path, secrets: &[String]) -> 
     found.into_iter().map(describe).collect()
 }
 
-fn words_of(pid: u32, file: &str) -> Vec<String> {
-    let bytes = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
-    let text = String::from_utf8_lossy(&bytes);
-    text.split_terminator('\0').map(str::to_owned).collect()
-}
-
-fn is_python(pid: u32) -> bool {
-    let program = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-    let name = program.file_name().unwrap_or_default();
-    name.to_string_lossy().starts_with("python")
-}
-
 /// The open file to which a process writes its stacks. A forked process also has the files of its ancestors.
 fn stack_file(pid: u32) -> Option<PathBuf> {
     let name = format!("/{FILE_PREFIX}{pid} (deleted)");
-    let files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
-    let mut files = files.filter_map(|file| Some(file.ok()?.path()));
-    files.find(|file| fs::read_link(file).is_ok_and(|to| to.to_string_lossy().ends_with(&name)))
+    let found = open_files(pid).find(|(_, to)| to.to_string_lossy().ends_with(&name));
+    found.map(|(link, _)| link)
 }
 
 async fn threads_of(pid: u32, file: Option<PathBuf>) -> Option<Vec<Thread>> {

@@ -4,11 +4,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use super::details::name_of;
 use super::tree::parent;
 
 /// These pass on at once what they read.
-const PROMPT: [&str; 4] = ["tee", "cat", "mpirun", "mpiexec"];
-const SHELLS: [&str; 3] = ["sh", "bash", "dash"];
+pub(super) const PROMPT: [&str; 4] = ["tee", "cat", "mpirun", "mpiexec"];
+pub(super) const SHELLS: [&str; 3] = ["sh", "bash", "dash"];
 
 /// The name of one of `processes` that reads the output of `sources`, directly or not, and may delay it.
 pub fn find(sources: &[u32], processes: &[u32]) -> Option<String> {
@@ -24,10 +25,10 @@ pub fn find(sources: &[u32], processes: &[u32]) -> Option<String> {
             .iter()
             .filter(|(pid, input)| *pid != source && is_output(input))
         {
-            let Ok(name) = fs::read_to_string(format!("/proc/{reader}/comm")) else {
+            let Some(name) = name_of(*reader) else {
                 continue;
             };
-            let name = name.trim_end();
+            let name = name.as_str();
             // A shell reads from its own child for `$(...)`.
             if SHELLS.contains(&name) && parent(source) == Some(*reader) {
                 continue;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
+use crate::machine::process::details::stat;
 use crate::machine::process::tree::{CHECK_INTERVAL, children, send};
 
 const SHELLS: [&str; 4] = ["sh", "bash", "dash", "zsh"];
@@ -109,26 +110,6 @@ fn is_filter(pid: u32) -> bool {
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     let input = fs::metadata(format!("/proc/{pid}/fd/0"));
     FILTERS.contains(&name.trim_end()) && input.is_ok_and(|input| input.file_type().is_fifo())
-}
-
-struct Stat {
-    state: char,
-    threads: u32,
-    /// As from `waitpid`, once it is a zombie.
-    status: i32,
-}
-
-/// Source: `proc_pid_stat(5)`.
-fn stat(pid: u32) -> Option<Stat> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The second field is a name in brackets, which may contain anything.
-    let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
-    let field = |number: usize| fields.get(number - 3);
-    Some(Stat {
-        state: field(3)?.chars().next()?,
-        threads: field(20)?.parse().ok()?,
-        status: field(52)?.parse().ok()?,
-    })
 }
 
 #[cfg(test)]

@@ -39,8 +39,17 @@ impl Sources {
         let (order, is_reporter) = (&trial.begin.order, trial.is_reporter());
         let reads_events = is_reporter && program.tensorboard;
         let has_new_rate = is_reporter && changed_rates(order).next().is_some();
-        let observed = [("events", reads_events), ("rate", has_new_rate)].into_iter();
-        let observed: Vec<&str> = observed.filter_map(|(n, is)| is.then_some(n)).collect();
+        // The time of a printed line decides to which checkpoint it belongs.
+        let times_lines = !program.checkpoint_files.is_empty() && !program.metrics.is_empty();
+        let observed = [
+            ("events", reads_events),
+            ("rate", has_new_rate),
+            ("output", times_lines),
+        ];
+        let observed: Vec<&str> = observed
+            .into_iter()
+            .filter_map(|(n, is)| is.then_some(n))
+            .collect();
         if !observed.is_empty() {
             variables.insert(OBSERVE.to_owned(), observed.join(","));
         }

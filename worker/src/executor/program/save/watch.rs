@@ -24,7 +24,7 @@ use bonfire_domain::spec::Program;
 
 use self::copies::Copies;
 use self::delayed::Delayed;
-use self::end::Spare;
+use self::end::{Holder, Spare};
 use self::listing::Listing;
 use self::others::Others;
 use self::progress::{Complete, Progress};
@@ -36,7 +36,7 @@ use crate::executor::program::folder::{Folder, Origin};
 use crate::executor::program::report::log::{OnWait, Wait};
 use crate::executor::program::team::Handle;
 use crate::executor::trial::Trial;
-use crate::machine::process::relay;
+use crate::machine::process::buffer::Trainer;
 use crate::machine::process::tree::descendants;
 use crate::protocol::container;
 use crate::protocol::spool::note_checkpoint;
@@ -74,8 +74,7 @@ pub enum Exit {
 }
 
 enum Event {
-    /// With whether the program has printed it.
-    Evaluated(Evaluation, bool),
+    Evaluated(Evaluation),
     Moved(Duration),
     Waited(Wait),
     Hurried,
@@ -136,6 +135,7 @@ impl Watcher {
             goal,
             is_detached,
             reads_event_files: program.tensorboard,
+            prints_values: program.metrics.contains_key(&trial.spec.objective.metric),
             postponed: None,
             others: Others::new(team, files.clone()),
             progress: Progress::new(files, path, !trial.spec.objective.metric.is_empty())
@@ -150,7 +150,8 @@ impl Watcher {
             delayed: Delayed::new(goal, started),
             best: restored.and_then(|origin| origin.best),
             writers: BTreeSet::new(),
-            relay: None,
+            holder: None,
+            trainer: Trainer::default(),
             count: 0,
             held: None,
             rival: Rival::new(),
@@ -171,8 +172,8 @@ impl Watcher {
         })
     }
 
-    pub fn add_evaluation(&self, evaluation: Evaluation, is_printed: bool) {
-        self.send(Event::Evaluated(evaluation, is_printed));
+    pub fn add_evaluation(&self, evaluation: Evaluation) {
+        self.send(Event::Evaluated(evaluation));
     }
 
     /// The program has printed a new epoch or step. `time`: counted from 1970.
@@ -233,6 +234,7 @@ struct Watch {
     goal: Goal,
     is_detached: bool,
     reads_event_files: bool,
+    prints_values: bool,
     /// The files at a time when the next save had begun, while the value of the last one was still on its way.
     postponed: Option<(Listing, Duration)>,
     others: Others,
@@ -241,8 +243,8 @@ struct Watch {
     best: Option<(PathBuf, f64)>,
     /// The processes that were seen writing the pending checkpoint.
     writers: BTreeSet<u32>,
-    /// The name of a process of the program that passes on its output, and may delay it.
-    relay: Option<String>,
+    holder: Option<Holder>,
+    trainer: Trainer,
     delayed: Delayed<Arc<Spare>>,
     /// Number of complete checkpoints.
     count: u64,
@@ -273,8 +275,8 @@ impl Watch {
             let asleep = std::mem::replace(&mut awake, clock());
             self.progress.add_stall(asleep..awake);
             match event {
-                Ok(Event::Evaluated(evaluation, is_printed)) => {
-                    if is_printed {
+                Ok(Event::Evaluated(evaluation)) => {
+                    if self.prints_values {
                         self.delayed.add_value(&evaluation);
                     }
                     if !evaluation.is_repeat {
@@ -372,12 +374,9 @@ impl Watch {
             self.show_activity(self.progress.has_just_changed());
             return Ok(pause);
         }
-        // Other processes may write to pipes that carry data. But with a small checkpoint, no writer was seen.
-        let mut sources = processes.clone();
-        if sources.iter().any(|pid| self.writers.contains(pid)) {
-            sources.retain(|pid| self.writers.contains(pid));
+        if self.prints_values && self.holder.is_none() {
+            self.holder = Holder::find(&self.writers, &processes, &mut self.trainer);
         }
-        self.relay = (self.relay.take()).or_else(|| relay::find(&sources, &processes));
         let best = self.best.as_ref().map(|(path, _)| path.as_path());
         self.copies.update(&listing, path, best, &self.others)?;
         self.progress.set_copied();
@@ -432,7 +431,10 @@ impl Watch {
         let spare = self.saves.join(format!("delayed-{}", self.count));
         let keep = || self.copies.arrange(&origin, &parts, &spare).ok();
         let keep = || keep().map(Spare).map(Arc::new);
-        self.delayed.add_save(start, self.relay.is_some(), keep);
+        if self.prints_values {
+            let has_holder = self.holder.as_ref().is_some_and(Holder::is_likely);
+            self.delayed.add_save(start, has_holder, keep);
+        }
         match self.copies.arrange(&origin, &parts, &folder) {
             Ok(copy) => {
                 let found = Found {

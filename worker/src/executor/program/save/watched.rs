@@ -110,8 +110,7 @@ impl Run<'_> {
             is_after_rung: self.is_after_rung,
             doubt: None,
         };
-        let is_printed = (self.program.metrics).contains_key(&self.trial.spec.objective.metric);
-        watched.watcher.add_evaluation(evaluation, is_printed);
+        watched.watcher.add_evaluation(evaluation);
         if std::mem::take(&mut watched.is_value_taken) && is_repeat {
             self.warn("checkpoint-value", REPLACED_VALUE);
         }

@@ -23,6 +23,8 @@ pub(super) struct Delayed<T> {
     newest: Vec<T>,
     saves: Times,
     values: Times,
+    /// Number of saves that have begun as a value arrived.
+    saves_at_values: u64,
     /// When output has last come in a block, and how often values have arrived with and without one.
     last_block: Option<Duration>,
     with_block: u64,
@@ -64,6 +66,7 @@ impl<T: Clone> Delayed<T> {
             newest: Vec::new(),
             saves: Times::default(),
             values: Times::default(),
+            saves_at_values: 0,
             last_block: None,
             with_block: 0,
             without_block: 0,
@@ -95,11 +98,18 @@ impl<T: Clone> Delayed<T> {
 
     /// A checkpoint often only counts after the values that follow it. `keep` makes a copy of it.
     ///
-    /// - `has_relay`: whether the output passes through a process that may delay it.
-    pub fn add_save(&mut self, start: Duration, has_relay: bool, keep: impl FnOnce() -> Option<T>) {
+    /// - `has_holder`: whether a process of the program may hold back its lines.
+    pub fn add_save(
+        &mut self,
+        start: Duration,
+        has_holder: bool,
+        keep: impl FnOnce() -> Option<T>,
+    ) {
         self.saves.add(start);
+        let mut latest = self.values.last.iter().chain(&self.values.before_last);
+        self.saves_at_values += u64::from(latest.any(|time| time.abs_diff(start) <= DELAY_MAX));
         // Without a sign of a delay, copies would only take space.
-        if !(has_relay || self.fits_blocks() || self.fits_late_flush()) {
+        if !(has_holder || self.fits_blocks() || self.fits_late_flush()) {
             self.newest.clear();
             let values = self.best.iter_mut().chain(&mut self.latest);
             return values.for_each(|value| value.copies.clear());
@@ -174,7 +184,9 @@ impl<T: Clone> Delayed<T> {
                     .before_last
                     .is_none_or(|other| other + DELAY_MAX < save);
                 let is_prompt = first <= first_save + DELAY_MAX && last.abs_diff(save) <= DELAY_MAX;
-                !(is_done && is_prompt && is_alone)
+                // A buffer is also written at the program's end, which may be right after its last save. So the other saves must agree.
+                let is_usual = 2 * self.saves_at_values > self.saves.count;
+                !(is_done && is_prompt && is_alone && is_usual)
             })
     }
 
@@ -277,9 +289,15 @@ mod tests {
 
     #[test]
     fn only_the_end_of_a_program_rules_out_a_delay() {
-        let cases: [(&str, &[u64], &[u64], bool); 6] = [
+        let cases: [(&str, &[u64], &[u64], bool); 7] = [
             ("prompt", &[10, 20, 30], &[10, 20, 30], false),
             ("no printed values", &[10, 20, 30], &[], false),
+            (
+                "one flush in each epoch",
+                &[10, 20, 30],
+                &[8, 18, 28, 30],
+                true,
+            ),
             ("one epoch", &[10, 20, 30], &[20, 30, 40], true),
             (
                 "with a value before the training",

@@ -1,9 +1,12 @@
 //! After a program's end: hands over its last checkpoint, and says what has stayed uncertain.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{Exit, Place, Watch, delete};
+use crate::machine::process::buffer::{Buffer, Trainer};
+use crate::machine::process::relay;
 use crate::protocol::spool::RIVAL;
 
 const UNCLEAR_ORDER: &str = "each checkpoint has got the value that was reported after it. That is wrong if the program saves once before it \
@@ -15,6 +18,38 @@ the trial continues without that value. To avoid that, save after the validation
 
 const DELAYED_OUTPUT: &str = "If that delays its lines, checkpoints have the value of an earlier epoch; the best weights may then be among the \
 trial's files, in possibly-best. To make it certain, call bonfire.save, or";
+
+const UNOBSERVED_OUTPUT: &str = "bonfire cannot check whether Python buffers the script's output. If it does, checkpoints have the value \
+of an earlier epoch. To allow the check, add to PYTHONPATH instead of replacing it, and use Python 3.8 or later without -I, -E or -S";
+
+/// A process of the program that may hold back its lines.
+pub(super) enum Holder {
+    /// The name of one that passes on the output of others.
+    Relay(String),
+    Buffer(Buffer),
+}
+
+impl Holder {
+    /// `writers`: those of `processes` that were seen writing a checkpoint.
+    pub fn find(
+        writers: &BTreeSet<u32>,
+        processes: &[u32],
+        trainer: &mut Trainer,
+    ) -> Option<Holder> {
+        // Other processes may write to pipes that carry data. But with a small checkpoint, no writer was seen.
+        let mut sources = processes.to_vec();
+        if sources.iter().any(|pid| writers.contains(pid)) {
+            sources.retain(|pid| writers.contains(pid));
+        }
+        let relay = relay::find(&sources, processes).map(Holder::Relay);
+        relay.or_else(|| trainer.find_buffer(processes).map(Holder::Buffer))
+    }
+
+    /// Whether a delay is likely enough to spend space on copies. Many scripts overwrite `PYTHONPATH`, and few of them add a buffer.
+    pub fn is_likely(&self) -> bool {
+        !matches!(self, Holder::Buffer(Buffer::Unobserved))
+    }
+}
 
 /// A copy of a checkpoint in a folder of its own, which is deleted with it.
 pub(super) struct Spare(pub PathBuf);
@@ -80,13 +115,18 @@ impl Watch {
         if !self.delayed.is_possible(is_done) {
             return;
         }
-        let text = match &self.relay {
-            Some(relay) => format!(
-                "the program's output passes through {relay:?}. {DELAYED_OUTPUT} remove the pipe"
+        let text = match &self.holder {
+            Some(Holder::Relay(name)) => format!(
+                "the program's output passes through {name:?}. {DELAYED_OUTPUT} remove the pipe"
             ),
-            None if self.delayed.is_buffered(is_done) => format!(
-                "the program's output seems to wait in a buffer. {DELAYED_OUTPUT} flush each line, as python -u and stdbuf -oL do"
+            Some(Holder::Buffer(Buffer::Possible(name))) => format!(
+                "{name:?} may keep its output in a buffer. {DELAYED_OUTPUT} append the values to the file that BONFIRE_METRICS names. \
+                 In Python, it is enough to print to sys.stdout only; for a C program, to run it with stdbuf -oL"
             ),
+            _ if self.delayed.is_buffered(is_done) => format!(
+                "the program's output seems to wait in a buffer. {DELAYED_OUTPUT} flush each line"
+            ),
+            Some(Holder::Buffer(Buffer::Unobserved)) => UNOBSERVED_OUTPUT.to_owned(),
             None => return,
         };
         self.outbox.warn("checkpoint-delay", &text);
