@@ -99,6 +99,8 @@ class _Output:
         self.others: set[object] = set()
         # See `MARK` in buffer.rs.
         self.marks: list[int] = []
+        # Following calls slows the program, so that has a limit.
+        self.calls_left = 20_000
 
     def show(self) -> None:
         while len(self.marks) > 1 + bool(self.others):
@@ -114,6 +116,24 @@ class _Output:
             if self.has(file):
                 self.others.add(name)
                 self.show()
+                self.expect_assignment()
+
+    def expect_assignment(self) -> None:
+        """Python has no hook for a new sys.stdout. So the next calls are followed, among them the first print."""
+        known = (sys.stdout, sys.stderr)
+
+        def on_call(*_: object) -> None:
+            self.calls_left -= 1
+            streams = (sys.stdout, sys.stderr)
+            for stream, before in zip(streams, known):
+                if stream is not before:
+                    self.adopt(stream)
+            if self.calls_left <= 0 or not self.others:
+                sys.setprofile(None)
+
+        # Another profiler stays. The worker then warns of the buffer.
+        if self.calls_left > 0 and sys.getprofile() is None:
+            sys.setprofile(on_call)
 
     def adopt(self, stream: object) -> None:
         with suppress(OSError, ValueError, RuntimeError):
@@ -122,42 +142,30 @@ class _Output:
                 self.others.discard(getattr(stream, "name", None))
                 self.show()
 
-    def notice_wrappers(self, raw: Any) -> None:
-        """A new TextIOWrapper asks its file whether it is seekable."""
+    def adapt(self, stream: Any) -> None:
+        raw, reconfigure = stream.buffer, stream.reconfigure
         name, number, seekable = raw.name, raw.fileno(), raw.seekable
 
-        def note() -> Any:
+        def note_wrapper() -> Any:
             self.add(name, number)
             return seekable()
 
-        raw.seekable = note
+        # A new TextIOWrapper asks its file whether it is seekable.
+        raw.seekable = note_wrapper
+        stream.reconfigure = lambda **new: reconfigure(**{**new, "line_buffering": True})
 
     def watch(self) -> None:
-        """Python has no hook for a new sys.stdout, so it is noticed at the next audit event of any kind."""
-        system = vars(sys)
-        stdout, stderr = system["stdout"], system["stderr"]
-
         # It runs for each call of id(), among others, so it must be quick.
         def on_event(event: str, arguments: tuple[Any, ...]) -> None:
-            nonlocal stdout, stderr
-            if system.get("stdout") is not stdout:
-                stdout = system.get("stdout")
-                # At its end, Python sets the streams to None, and then clears the modules.
-                if stdout is not None:
-                    self.adopt(stdout)
-            if system.get("stderr") is not stderr:
-                stderr = system.get("stderr")
-                if stderr is not None:
-                    self.adopt(stderr)
             if event == "open" and arguments[1] in ("w", "a", "wb", "ab"):
                 file = arguments[0]
                 is_device = isinstance(file, str) and file.startswith(("/dev/", "/proc/"))
                 if is_device or isinstance(file, int):
                     self.add(file, file)
 
-        for stream in (stdout, stderr):
-            self.notice_wrappers(stream.buffer)
-        if not stdout.write_through:
+        self.adapt(sys.stdout)
+        self.adapt(sys.stderr)
+        if not getattr(sys.stdout, "write_through", False):
             self.others.add("without PYTHONUNBUFFERED")
         sys.addaudithook(on_event)
         self.show()

@@ -1,8 +1,9 @@
 //! Finds out whether a program may keep its lines in a buffer. C's stdio, Perl and Ruby do that if their output is a pipe.
 
+use std::collections::BTreeMap;
 use std::fs;
 
-use super::details::{is_python, name_of, open_files, stat, words_of};
+use super::details::{Stat, is_python, name_of, open_files, stat};
 use super::relay::{PROMPT, SHELLS};
 
 /// A younger process has not delayed anything by much. Linux has 100 ticks in a second.
@@ -17,38 +18,38 @@ pub enum Buffer {
     Unobserved,
 }
 
-/// The process that trains is taken to be the one with the most processor time.
+/// The process that trains is taken to be the one with the most processor time since the last look. Of equals, it is the youngest.
 #[derive(Default)]
 pub struct Trainer {
-    /// Its time so far. Once it has ended, its launcher must not take its place.
-    cpu: u64,
+    pid: Option<u32>,
+    /// The processor time of each process at the last look.
+    cpu: BTreeMap<u32, u64>,
 }
 
 impl Trainer {
     /// `None` if it writes each line at once, or has ended.
     pub fn find_buffer(&mut self, processes: &[u32]) -> Option<Buffer> {
-        let (cpu, pid) = busiest(processes).filter(|(cpu, _)| *cpu >= self.cpu)?;
-        self.cpu = cpu;
-        // A process that ends meanwhile shows neither files nor variables.
-        buffer_of(pid).filter(|_| file_name(pid).is_some())
-    }
-}
-
-fn buffer_of(pid: u32) -> Option<Buffer> {
-    let possible = Buffer::Possible(name_of(pid)?);
-    if is_python(pid) {
+        let found = candidates(processes)?;
+        let cpu = found.iter().map(|(pid, stat)| (*pid, stat.cpu)).collect();
+        let before = std::mem::replace(&mut self.cpu, cpu);
+        // Its launcher may still be there, and must not take its place.
+        if (self.pid.take()).is_some_and(|pid| !self.cpu.contains_key(&pid)) {
+            return None;
+        }
+        let (pid, _) = found.into_iter().max_by_key(|(pid, stat)| {
+            let before = before.get(pid).copied().unwrap_or(0);
+            (stat.cpu.saturating_sub(before), stat.start)
+        })?;
+        self.pid = Some(pid);
         let marks = open_files(pid).filter(|(_, file)| file.ends_with(MARK));
-        return match marks.count() {
-            0 => Some(Buffer::Unobserved),
-            1 => None,
-            _ => Some(possible),
+        let buffer = match (is_python(pid), marks.count()) {
+            (true, 0) => Buffer::Unobserved,
+            (true, 1) => return None,
+            _ => Buffer::Possible(name_of(pid)?),
         };
+        // A process that ends meanwhile shows no files.
+        file_name(pid).and(Some(buffer))
     }
-    let is_of_stdbuf = |it: &String| it == "_STDBUF_O=L" || it == "_STDBUF_O=0";
-    let has_stdbuf = words_of(pid, "environ").iter().any(is_of_stdbuf);
-    // Perl and Ruby do not use stdio, so stdbuf has no effect on them.
-    let file = file_name(pid)?;
-    (!has_stdbuf || file.starts_with("perl") || file.starts_with("ruby")).then_some(possible)
 }
 
 fn file_name(pid: u32) -> Option<String> {
@@ -56,8 +57,8 @@ fn file_name(pid: u32) -> Option<String> {
     Some(file.file_name()?.to_string_lossy().into_owned())
 }
 
-/// The most processor time, and the process that has it. Shells and their helpers do not count.
-fn busiest(processes: &[u32]) -> Option<(u64, u32)> {
+/// The processes that may train: all but shells, their helpers, and those that have just begun.
+fn candidates(processes: &[u32]) -> Option<Vec<(u32, Stat)>> {
     // A start is given in ticks since the boot. `/proc/uptime` may count from the start of a container, so a new thread tells the time.
     let thread = std::thread::Builder::new().spawn(|| stat("thread-self"));
     let now = thread.ok()?.join().ok()??.start;
@@ -67,7 +68,7 @@ fn busiest(processes: &[u32]) -> Option<(u64, u32)> {
         // Both names are needed: a script's process is named after the script, and busybox is one file for all its tools.
         let (stat, name, file) = (stat(pid)?, name_of(*pid)?, file_name(*pid)?);
         let counts = !is_helper(&name) && !is_helper(&file) && stat.start + AGE_TICKS_MIN <= now;
-        counts.then_some((stat.cpu, stat.start, *pid))
+        counts.then_some((*pid, stat))
     });
-    candidates.max().map(|(cpu, _, pid)| (cpu, pid))
+    Some(candidates.collect())
 }

@@ -16,8 +16,8 @@ the epoch in a line of its own when it begins, or call bonfire.save";
 const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
 the trial continues without that value. To avoid that, save after the validation";
 
-const DELAYED_OUTPUT: &str = "If that delays its lines, checkpoints have the value of an earlier epoch; the best weights may then be among the \
-trial's files, in possibly-best. To make it certain, call bonfire.save, or";
+const DELAYED_OUTPUT: &str = "If that delays its lines, checkpoints have the value of an earlier epoch. The best weights are then among the \
+trial's files, in a folder possibly-best, or lost if the delay is two saves or more. To make it certain, call bonfire.save, or";
 
 const UNOBSERVED_OUTPUT: &str = "bonfire cannot check whether Python buffers the script's output. If it does, checkpoints have the value \
 of an earlier epoch. To allow the check, add to PYTHONPATH instead of replacing it, and use Python 3.8 or later without -I, -E or -S";
@@ -120,8 +120,8 @@ impl Watch {
                 "the program's output passes through {name:?}. {DELAYED_OUTPUT} remove the pipe"
             ),
             Some(Holder::Buffer(Buffer::Possible(name))) => format!(
-                "{name:?} may keep its output in a buffer. {DELAYED_OUTPUT} append the values to the file that BONFIRE_METRICS names. \
-                 In Python, it is enough to print to sys.stdout only; for a C program, to run it with stdbuf -oL"
+                "{name:?} may keep its output in a buffer. {DELAYED_OUTPUT} append the values to the file that BONFIRE_METRICS names \
+                 and remove their patterns from metrics. In Python, it is enough to print to sys.stdout only"
             ),
             _ if self.delayed.is_buffered(is_done) => format!(
                 "the program's output seems to wait in a buffer. {DELAYED_OUTPUT} flush each line"
