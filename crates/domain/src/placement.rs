@@ -166,7 +166,7 @@ fn find_free<'a>(
     for worker in cluster.workers() {
         let (info, abilities) = (&worker.info, abilities(worker.id()));
         if let Err(why) = check_worker(worker, abilities, spec) {
-            skip = skip.max(why);
+            skip = skip.and(why);
             continue;
         }
         if !usable(worker) {
@@ -175,7 +175,7 @@ fn find_free<'a>(
         let kinds = match kinds(spec, &info.labels, &info.slots, by_model) {
             Ok(kinds) => kinds,
             Err(why) => {
-                skip = skip.max(why);
+                skip = skip.and(why);
                 continue;
             }
         };
@@ -185,7 +185,7 @@ fn find_free<'a>(
             attempts_max,
         };
         match members_max(spec, &kinds, any_slots) {
-            0 => skip = skip.max(lack_of_device(spec)),
+            0 => skip = skip.and(lack_of_device(spec)),
             members => busy += members as u32,
         }
         let mut here = kinds

@@ -25,7 +25,7 @@ pub fn room_on_workers(spec: &Spec, fleet: &FleetDocument) -> Option<Vec<Result<
 pub fn lack(room: Vec<Result<usize, Skip>>) -> Option<Skip> {
     let has_room = room.iter().flatten().any(|members| *members > 0);
     let lacks = room.into_iter().filter_map(Result::err);
-    lacks.max().filter(|_| !has_room)
+    lacks.reduce(Skip::and).filter(|_| !has_room)
 }
 
 /// Whether a worker can run a spec when it is back. The sweep then waits for it.

@@ -1,6 +1,8 @@
 //! Reasons why a trial cannot start now.
 
-/// Why there is no slot for a trial. If workers are unsuitable for different reasons, the last one in this order is shown.
+use std::collections::BTreeSet;
+
+/// Why there is no slot for a trial. The order decides between the reasons of different workers; see [`Skip::and`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Skip {
     #[error("no worker is connected")]
@@ -36,6 +38,9 @@ pub enum Skip {
     NoWorkerForPrograms,
     #[error("no worker has the model {name:?}")]
     NoWorkerWithModel { name: String },
+    /// Each worker lacks one of these, although others may have it.
+    #[error("no worker has all of these: {}", Vec::from_iter(needs.iter().cloned()).join("; "))]
+    NoWorkerWithAll { needs: BTreeSet<String> },
     #[error("no worker was built with LibTorch (train.engine: torch)")]
     NoWorkerWithTorch,
     #[error("workers of an earlier version cannot {lack}")]
@@ -50,6 +55,24 @@ pub enum Skip {
     AllQuarantined { reason: String },
     #[error("it needs the worker {name}, which is away: start it again, or add another one")]
     Away { name: String },
+}
+
+impl Skip {
+    /// One reason for the workers of both. "No worker has a label" would be false if those that have it only lack a GPU.
+    #[must_use]
+    pub fn and(self, other: Skip) -> Skip {
+        match (self.needs(), other.needs()) {
+            (Some(one), Some(two)) if one != two => Skip::NoWorkerWithAll { needs: &one | &two },
+            _ => self.max(other),
+        }
+    }
+
+    fn needs(&self) -> Option<BTreeSet<String>> {
+        match self {
+            Skip::NoWorkerWithAll { needs } => Some(needs.clone()),
+            _ => Some([self.to_string().strip_prefix("no worker has ")?.to_owned()].into()),
+        }
+    }
 }
 
 /// What others have taken.

@@ -88,6 +88,11 @@ fn a_trial_runs_on_a_suitable_worker_or_has_a_reason_to_wait() {
     check(&both, share, "running");
     check(&both, "", "running");
     check(&[cpu()], share, "no worker has a GPU");
+    check(
+        &[labelled(1, "a"), gpu(2)],
+        "resources: { gpu: 1, labels: { zone: a } }\n",
+        "no worker has all of these: a GPU; label zone: a",
+    );
 }
 
 #[test]
