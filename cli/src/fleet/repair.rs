@@ -44,13 +44,13 @@ pub async fn set_aside(
             false => lines.join("\n"),
         });
     }
-    // If the worker or the GPU is unknown, the coordinator says so below.
+    let reason = args.reason.clone().unwrap_or_default();
+    let name = send(&link, target, admit, reason).await?;
+    // Only a drain that the coordinator has accepted loses anything.
     let unsaved = found.and_then(|found| target.unsaved(&found));
     for one in unsaved.iter().flatten().filter(|_| is_drain) {
         warn_always(&describe_loss(one));
     }
-    let reason = args.reason.clone().unwrap_or_default();
-    let name = send(&link, target, admit, reason).await?;
     if args.wait {
         wait_until_idle(&mut link, target, is_drain).await?;
     }

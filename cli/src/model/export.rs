@@ -138,6 +138,7 @@ async fn write_model(
     mut description: ModelDescription,
     weights: Weights<'_>,
 ) -> Result<PathBuf, Error> {
+    checkpoint_data::check_not_input(&args.file)?;
     let description_path = description_path(&args.file)?;
     let replaced = replaced_note(&args.file, &description);
     let mut encodings = description.preprocessing.iter();

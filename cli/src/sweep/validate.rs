@@ -87,12 +87,20 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
 /// Admits a spec as a submission would, but for any workers.
 async fn admit(global: &Global, file: &SpecFile, training: Table<'_>) -> Result<(), Error> {
     let valid = registered_manifest(global, file, VALID).await?;
+    let sampled = match training {
+        Table::Files(_, Rows::First(rows)) => Some(rows),
+        _ => None,
+    };
     let data = Data {
         training,
         valid: valid.as_ref(),
         awaits_join: file.join_settings().is_some(),
     };
-    show(&admit_file(file, &file.spec, Some(data), &Workers::default())?.notices);
+    let mut found = admit_file(file, &file.spec, Some(data), &Workers::default())?.notices;
+    let sampled = sampled.filter(|_| !found.notes.is_empty());
+    let scope = sampled.map(|rows| format!("the notes above describe only the first {rows} rows"));
+    found.notes.extend(scope);
+    show(&found);
     Ok(())
 }
 

@@ -170,7 +170,10 @@ async fn download(link: &Link, artifact: &ArtifactDocument, file: &Path) -> Resu
         .ok_or_else(|| Error::failed(format!("{} is not a digest", artifact.digest)))?;
     let (target, permissions) = AtomicFile::target(file).map_err(cannot_write(file))?;
     // An incomplete download has the extension `part`. Without a name of its own, it could replace another file of the user.
-    let download = target.with_file_name(format!(".{}.download", digest.hex()));
+    // The name also depends on the target, since several commands may fetch the same content into one folder.
+    let name = target.file_name().unwrap_or_default().as_encoded_bytes();
+    let name = Digest::of(&[&digest.0, name].concat());
+    let download = target.with_file_name(format!(".{}.download", name.hex()));
     let written = link.fleet.blobs().get_file(digest, &download).await;
     written.map_err(|e| Error::from(e).context(&artifact.name))?;
     if let Some(permissions) = permissions {

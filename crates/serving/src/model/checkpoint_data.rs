@@ -20,6 +20,11 @@ const FILES: &str = "files";
 /// The file among the further ones in which a worker notes where the program has written a checkpoint.
 const ORIGIN: &str = ".bonfire-checkpoint.json";
 
+/// The extensions of tables, scripts and specs.
+const INPUTS: [&str; 10] = [
+    "csv", "tsv", "jsonl", "parquet", "xlsx", "py", "ipynb", "sh", "yaml", "yml",
+];
+
 /// The manifest of a checkpoint.
 ///
 /// # Errors
@@ -146,8 +151,7 @@ pub async fn export(
     let folder = folder_beside(to)?;
     let unpacked = folder.path().join("files");
     unpack_part(client, trial, part, &unpacked, to).await?;
-    let moved = only_entry(&unpacked).and_then(|entry| fs::rename(entry, to));
-    moved.map_err(cannot_write(to))
+    move_entry(&unpacked, to)
 }
 
 /// Like [`export`], but writes a folder that also has the files of the further patterns of `checkpoint.files`.
@@ -209,8 +213,30 @@ pub fn unpack(archive: &[u8], to: &Path) -> Result<(), Error> {
     let folder = folder_beside(to)?;
     let unpacked = folder.path().join("files");
     let written = tar::Archive::new(archive).unpack(&unpacked);
-    let moved = written.and_then(|()| fs::rename(only_entry(&unpacked)?, to));
-    moved.map_err(cannot_write(to))
+    written.map_err(cannot_write(to))?;
+    move_entry(&unpacked, to)
+}
+
+fn move_entry(unpacked: &Path, to: &Path) -> Result<(), Error> {
+    let entry = only_entry(unpacked).map_err(cannot_write(to))?;
+    // A program's checkpoint may itself be a table.
+    if entry.extension() != to.extension() {
+        check_not_input(to)?;
+    }
+    fs::rename(entry, to).map_err(cannot_write(to))
+}
+
+/// Weights replace an earlier export, but not a file whose name shows that it is something else.
+///
+/// # Errors
+/// The path is that of an existing table, script or spec.
+pub fn check_not_input(to: &Path) -> Result<(), Error> {
+    let extension = to.extension().unwrap_or_default().to_ascii_lowercase();
+    if to.is_file() && INPUTS.iter().any(|input| extension == *input) {
+        let text = format!("the weights would replace your file {}", to.display());
+        return Err(Error::failed(text).hint("choose another name for the weights"));
+    }
+    Ok(())
 }
 
 /// A temporary folder from which files can be moved to a path.
