@@ -105,6 +105,33 @@ def test_an_option_that_can_lose_its_value_gets_a_warning(tmp_path):
     assert [warning["topic"] for warning in json.loads(done.stdout)["warnings"]] == ["option-without-value"]
 
 
+def test_a_range_from_0_to_1_and_a_summary_that_matches_get_warnings(tmp_path):
+    script = "echo Epoch 1 loss 3; echo Epoch 2 loss 2; echo test loss $0"
+    search = {**grid(), "parameters": {"dropout": {"min": 0, "max": 1}}}
+    write_spec(tmp_path, files=[], command=["sh", "-c", script, "{dropout}"], metrics=PRINTED, search=search)
+    done = subprocess.run([BONFIRE, "validate", "tune.yaml"], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0 and "has only the values 0 and 1" in done.stderr
+    assert '"test loss ' in warnings_of(tmp_path, "run", "tune.yaml")["summary-value"]
+
+
+def test_a_pattern_that_matches_nothing_is_named_as_the_cause(tmp_path):
+    write_spec(tmp_path, files=[], command=["echo", "Loss {x}"], metrics=PRINTED, search=grid(x=[1]))
+    done = subprocess.run([BONFIRE, "run", "tune.yaml"], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode != 0 and "no line of its output matches a pattern" in done.stdout + done.stderr
+
+
+def test_an_export_does_not_replace_a_table(tmp_path):
+    script = "echo weights > last.pt"
+    write_spec(tmp_path, files=[], command=["sh", "-c", script], checkpoint={"files": "last.pt"})
+    bonfire = commands_in(tmp_path)
+    bonfire("run", "tune.yaml")
+    for name, is_replaced in [("rows.csv", False), ("model.bin", True)]:
+        (tmp_path / name).write_text("mine")
+        done = subprocess.run([BONFIRE, "checkpoint", "export", "last", name], cwd=tmp_path, capture_output=True)
+        assert (done.returncode == 0) == is_replaced
+        assert (tmp_path / name).read_text() == ("weights\n" if is_replaced else "mine")
+
+
 def test_checkpoints_have_their_epochs_without_a_search(tmp_path):
     script = "for n in 0 1 2; do sleep 1.2; echo Epoch $n loss 1; echo $n > last; done"
     checkpoint = {"files": "last", "keep": {"last": 9}}
@@ -240,7 +267,7 @@ for epoch, loss in enumerate([3, 1, 2, 4, 5, 6, 7, 8], 1):
         file.write(str(loss))
 """
 LATE_PERL = """print "Epoch 0 loss 9\\n";
-for $loss (3, 1, 2, 4, 5, 6, 7, 8) {
+for $loss (3, 1, 2, 4, 5) {
   sleep 1; $| = 1; $| = 0; $epoch++; print "Epoch $epoch loss $loss\\n";
   open FILE, ">last.pt"; print FILE $loss; close FILE;
 }
@@ -254,11 +281,12 @@ def test_a_buffer_that_is_flushed_once_in_each_epoch_loses_no_weights(tmp_path, 
     prompt = [
         "python3 late.py 'io.TextIOWrapper(sys.stdout.buffer)' stdout",
         "python3 late.py 'os.fdopen(1, \"w\")' stdout",
+        "python3 late.py 'sys.stdout.reconfigure(write_through=False) or sys.stdout' own",
     ]
     late = [
         "python3 late.py 'io.TextIOWrapper(sys.stdout.buffer)' own",
         "python3 late.py 'os.fdopen(1, \"w\")' own",
-        "stdbuf -oL perl late.pl",
+        "python3 -c 'import os; os.system(\"perl late.pl\")'",
     ]
     commands = prompt if is_prompt else late
     (tmp_path / "train.sh").write_text(
@@ -268,7 +296,8 @@ def test_a_buffer_that_is_flushed_once_in_each_epoch_loses_no_weights(tmp_path, 
     spec = {"metrics": PRINTED, "search": search, "checkpoint": {"files": "last.pt"}}
     write_spec(tmp_path, command=["sh", "train.sh", "{case}"], **spec)
     warnings, bonfire = warnings_of(tmp_path, "run", "tune.yaml", "--slots=3"), commands_in(tmp_path)
-    assert ("checkpoint-delay" not in warnings) == is_prompt, warnings
+    topics = [topic for topic in warnings if "checkpoint" in topic]
+    assert topics == [] if is_prompt else "checkpoint-delay" in topics, warnings
     for number, command in enumerate(commands):
         if is_prompt:
             bonfire("checkpoint", "export", f"last/{number}", f"best-{number}", "--best")

@@ -57,7 +57,11 @@ pub fn warnings(spec: &Spec) -> Vec<Problem> {
         super::gpu_share::group_warning(spec),
         super::gpu_share::numbers_warning(spec),
     ];
-    goals.chain(others.into_iter().flatten()).collect()
+    let ranges = super::space::warnings(spec);
+    goals
+        .chain(others.into_iter().flatten())
+        .chain(ranges)
+        .collect()
 }
 
 /// Reads the objectives. The first one is stored as the main objective.

@@ -12,7 +12,7 @@ use super::assign;
 use super::check::kinds_of;
 use super::field::{self, Field};
 use super::field_type::FieldType;
-use super::problem::{Pos, Sink};
+use super::problem::{Pos, Problem, Sink};
 use super::resolved::written;
 use super::suggest;
 use super::tree::{Content, Entry, Node, Scalar};
@@ -432,6 +432,17 @@ pub(super) fn check_search(root: &Node, spec: &Spec, sink: &mut Sink) {
             error.to_string(),
         );
     }
+}
+
+/// A program's parameters have no types, so `{ min: 0, max: 1 }` is a range of integers. It is more often meant for a rate.
+pub(super) fn warnings(spec: &Spec) -> Vec<Problem> {
+    let search = spec.search.iter().filter(|_| spec.allows_any_names());
+    let parameters = search.flat_map(|search| search.space.parameters());
+    let message = "has only the values 0 and 1; for the numbers between, write { min: 0.0, max: 1.0 }, and for these two, { values: [0, 1] }";
+    parameters
+        .filter(|parameter| matches!(parameter.range, Range::Integer { min: 0, max: 1, .. }))
+        .map(|parameter| Problem::at_path(format!("{PATH}.{}", parameter.name), message))
+        .collect()
 }
 
 /// Position of a parameter in the text.

@@ -169,7 +169,7 @@ impl<'a> Run<'a> {
         match end == AttemptEnd::Reached && self.lacks_objective() {
             true => self
                 .reported
-                .end_without(&self.trial.spec.objective.metric, self.advice_on_files()),
+                .end_without(&self.trial.spec.objective.metric, self.advice_on_metrics()),
             false => end,
         }
     }

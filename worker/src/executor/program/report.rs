@@ -14,4 +14,5 @@ pub mod position;
 pub mod printed;
 pub mod reported;
 pub mod sources;
+pub mod summary;
 pub mod tensorboard;

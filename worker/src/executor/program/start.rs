@@ -314,11 +314,10 @@ impl<'a> Launch<'a> {
     ) -> Result<Child, AttemptEnd> {
         let metrics = PrintedMetrics::new(&self.program.metrics);
         let metrics = metrics.map_err(|e| failed(Failure::Unusable, e))?;
-        let has_objective = !self.trial.spec.objective.metric.is_empty();
         let mut printed = Printed::new(
             metrics,
             first_printed_epoch(self.trial, self.program),
-            has_objective,
+            &self.trial.spec.objective.metric,
         );
         let file = File::options().append(true).open(&self.folder.metrics);
         let mut file = file.map_err(io_failed("open the file for metrics"))?;

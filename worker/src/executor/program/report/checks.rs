@@ -41,6 +41,8 @@ pub struct Checks {
     /// Whether the first of them has a step above 0, and whether the last one has no epoch of its own.
     is_first_trained: bool,
     is_epoch_counted: bool,
+    /// See [`Note::Summary`].
+    summary: Option<String>,
 }
 
 impl Checks {
@@ -126,10 +128,17 @@ impl Run<'_> {
         }
         self.check_parameters(true);
         self.check_epochs();
+        if let Some(line) = self.checks.summary.take() {
+            let text = format!(
+                "the last value of {} is from the line {line:?}, which looks like a summary. It counts as a value of the last checkpoint. If it is not one, let the pattern in metrics match only the lines of the epochs",
+                self.trial.spec.objective.metric
+            );
+            self.warn("summary-value", &text);
+        }
         // With an objective, the trial has failed and its reason has this advice.
         if self.trial.spec.objective.metric.is_empty()
             && self.reported.last_values.is_empty()
-            && let Some(advice) = self.advice_on_files()
+            && let Some(advice) = self.advice_on_metrics()
         {
             let text = format!("the program has reported no metrics: {advice}");
             self.warn("no-metrics", &text);
@@ -137,9 +146,11 @@ impl Run<'_> {
     }
 
     /// For a program that has reported nothing.
-    pub fn advice_on_files(&self) -> Option<String> {
+    pub fn advice_on_metrics(&self) -> Option<String> {
         let written = written_files(&self.trial.begin.spool).unwrap_or_default();
-        advice::from_files(written.keys().map(Path::new), self.program.tensorboard)
+        let unmatched = "no line of its output matches a pattern in metrics; compare them with bonfire trial logs";
+        let unmatched = (!self.program.metrics.is_empty()).then(|| unmatched.to_owned());
+        advice::from_files(written.keys().map(Path::new), self.program.tensorboard).or(unmatched)
     }
 
     fn handle_note(&mut self, note: Note) {
@@ -158,6 +169,7 @@ impl Run<'_> {
                 }
             }
             Note::Optimizer(is_seen) => self.checks.has_optimizer = is_seen,
+            Note::Summary(line) => self.checks.summary = line,
             Note::Warning(topic, text) => self.warn(&topic, &text),
             Note::EventFile(_) | Note::Time(_) => {}
         }

@@ -51,6 +51,8 @@ pub enum Note {
     EventFile(PathBuf),
     /// Whether an optimiser has made a step while `observe.py` was watching.
     Optimizer(bool),
+    /// Its last printed line with the objective, if that looks like a summary.
+    Summary(Option<String>),
     /// The time of the next line.
     Time(Duration),
     /// A topic and a text.

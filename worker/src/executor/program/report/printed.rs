@@ -10,6 +10,7 @@ use bonfire_domain::spec::PrintedMetrics;
 use serde_json::{Map, Value, json};
 
 use super::counting::{Counting, OF_TRAINER};
+use super::summary::Summary;
 
 /// The metrics that give the position of the others.
 const POSITION: [&str; 2] = ["epoch", "step"];
@@ -22,7 +23,9 @@ pub struct Printed {
     metrics: PrintedMetrics,
     /// The last epoch and step. Many programs print them in a line of their own.
     position: Map<String, Value>,
-    has_objective: bool,
+    /// Empty if there is none.
+    objective: String,
+    summary: Summary,
     counting: Counting,
     /// While the program has only printed epoch 0, and no metric with it: the letters before that number in each line.
     headings: Option<Vec<String>>,
@@ -31,11 +34,12 @@ pub struct Printed {
 }
 
 impl Printed {
-    pub fn new(metrics: PrintedMetrics, first_epoch: FirstEpoch, has_objective: bool) -> Printed {
+    pub fn new(metrics: PrintedMetrics, first_epoch: FirstEpoch, objective: &str) -> Printed {
         Printed {
             metrics,
             position: Map::new(),
-            has_objective,
+            objective: objective.to_owned(),
+            summary: Summary::default(),
             counting: Counting::new(first_epoch),
             headings: (first_epoch == FirstEpoch::Unknown).then(Vec::new),
             time: Duration::ZERO,
@@ -55,7 +59,7 @@ impl Printed {
             let time = time
                 .duration_since(SystemTime::UNIX_EPOCH)
                 .unwrap_or_default();
-            if !self.has_objective || time.abs_diff(self.time) > TOGETHER {
+            if self.objective.is_empty() || time.abs_diff(self.time) > TOGETHER {
                 self.time = time;
             }
             let last_line = lines.trim_end().rfind('\n').map_or(0, |end| end + 1);
@@ -73,11 +77,15 @@ impl Printed {
         let line = without_colours(line.trim_end());
         let mut values = Map::new();
         let position = self.position.clone();
-        let mut epoch = None;
+        let (mut epoch, mut lines) = (None, String::new());
         for (name, text) in self.metrics.find(&line) {
+            let start = text.as_ptr().addr() - line.as_ptr().addr();
             if name == "epoch" {
-                let start = text.as_ptr().addr() - line.as_ptr().addr();
                 epoch = Some(start..start + text.len());
+            } else if name == self.objective
+                && let Some(found) = self.summary.add(&line, &line[..start], text)
+            {
+                lines = format!("{}\n", json!({ "bonfire": { "summary": found } }));
             }
             match POSITION.contains(&name) {
                 true => self.position.insert(name.to_owned(), value_of(text)),
@@ -87,11 +95,10 @@ impl Printed {
         for name in self.not_finite(&line) {
             values.insert(name, "NaN".into());
         }
-        let mut lines = String::new();
         if let Some(epoch) = epoch {
             self.count_epoch(&line, epoch);
             if let Some(from_zero) = self.counting.take_change() {
-                lines = format!("{}\n", json!({ "bonfire": { "from_zero": from_zero } }));
+                lines += &format!("{}\n", json!({ "bonfire": { "from_zero": from_zero } }));
             }
         }
         if !values.is_empty() {
@@ -100,7 +107,7 @@ impl Printed {
             return (!lines.is_empty()).then_some(lines);
         }
         // An empty line says that the values of the objective are final. The position stays, since their checkpoint may still come.
-        if !values.is_empty() || !self.has_objective {
+        if !values.is_empty() || self.objective.is_empty() {
             values.extend(self.position.clone());
         }
         Some(format!("{lines}{}\n", Value::Object(values)))
@@ -187,7 +194,7 @@ mod tests {
     fn printed(patterns: &[(&str, &str)], first_epoch: FirstEpoch) -> Printed {
         let owned = |(name, pattern): &(&str, &str)| ((*name).to_owned(), (*pattern).to_owned());
         let metrics = PrintedMetrics::new(&patterns.iter().map(owned).collect());
-        Printed::new(metrics.unwrap(), first_epoch, true)
+        Printed::new(metrics.unwrap(), first_epoch, "loss")
     }
 
     #[test]
