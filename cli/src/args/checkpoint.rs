@@ -59,7 +59,7 @@ pub struct ExportWeights {
     #[command(flatten)]
     pub of: Named,
     /// Output file, such as model.safetensors. The inputs and outputs are described in model.json, which a later export to model.onnx
-    /// replaces. For a checkpoint of your own program: a new file or folder
+    /// replaces. For a checkpoint of your own program: a file, or a new folder
     pub file: PathBuf,
     /// Format for a built-in model; a program's checkpoint is written as it was saved
     #[arg(long, value_enum, default_value_t)]

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use crate::args::{ExportWeights, Global, WeightsFormat};
+use crate::connect::signals::Signals;
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::{notices, print_result};
@@ -34,9 +35,17 @@ enum Weights<'a> {
 /// There is no such model, it has no weights or is damaged, it does not have this format, or the file cannot be written.
 pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let (name, description) = match registered(&link, args).await? {
-        Some(trained) => export_registered(&link, args, trained).await?,
-        None => export_checkpoint(&link, args).await?,
+    let work = async {
+        match registered(&link, args).await? {
+            Some(trained) => export_registered(&link, args, trained).await,
+            None => export_checkpoint(&link, args).await,
+        }
+    };
+    let mut signals = Signals::watch()?;
+    let (name, description) = tokio::select! {
+        written = work => written?,
+        // Dropping the work deletes its temporary files, which may be large.
+        () = signals.next() => return Err(Error::failed("stopped")),
     };
     if description.is_none() && args.format != WeightsFormat::Bonfire {
         let note = "--format has no effect on the files of a program, which are written as it has saved them";
