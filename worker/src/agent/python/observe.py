@@ -12,6 +12,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import stat
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -94,7 +95,8 @@ class _Output:
     """Makes new standard streams line-buffered, and shows the worker other buffers of the output."""
 
     def __init__(self) -> None:
-        self.files = [os.fstat(1), os.fstat(2)]
+        # Not /dev/null, which libraries open for other reasons.
+        self.files = [file for file in map(os.fstat, (1, 2)) if not stat.S_ISCHR(file.st_mode)]
         # The names of the file objects that write to the output, and are not standard streams.
         self.others: set[object] = set()
         # See `MARK` in buffer.rs.

@@ -121,7 +121,7 @@ impl Watch {
             ),
             Some(Holder::Buffer(Buffer::Possible(name))) => format!(
                 "{name:?} may keep its output in a buffer. {DELAYED_OUTPUT} append the values to the file that BONFIRE_METRICS names \
-                 and remove their patterns from metrics. In Python, it is enough to print to sys.stdout only"
+                 and remove their patterns from metrics. In Python, it is enough to print to the original sys.stdout"
             ),
             _ if self.delayed.is_buffered(is_done) => format!(
                 "the program's output seems to wait in a buffer. {DELAYED_OUTPUT} flush each line"
