@@ -19,6 +19,33 @@ def test_an_unchanged_script_survives_a_pause_and_a_kill(tmp_path, library, file
     check_pause_and_kill(tmp_path, HERE / "unchanged.py", library, files)
 
 
+WITH_BAR = """import time, lightning, torch
+from lightning.pytorch.callbacks import ModelCheckpoint, TQDMProgressBar
+class Model(lightning.LightningModule):
+    def __init__(self): super().__init__(); self.layer = torch.nn.Linear(1, 1)
+    def training_step(self, x, _): time.sleep(0.4); return self.layer(x).sum()
+    def validation_step(self, x, _): self.log("loss", [9.0, 9.0, 3.0, 5.0, 6.0][self.current_epoch], prog_bar=True)
+    def configure_optimizers(self): return torch.optim.SGD(self.parameters(), 0.1)
+rows = torch.utils.data.DataLoader(torch.ones(4, 1))
+callbacks = [ModelCheckpoint("out", save_last=True), TQDMProgressBar()]
+lightning.Trainer(max_epochs=5, logger=False, callbacks=callbacks).fit(Model(), rows, rows)
+"""
+
+
+def test_the_values_in_the_bar_of_lightning_have_their_own_checkpoints(tmp_path):
+    (tmp_path / "train.py").write_text(WITH_BAR)
+    search = {"objective": {"metric": "loss"}, "sampler": {"kind": "grid"}, "parameters": {"seed": {"values": [1]}}}
+    spec = {"metrics": {"epoch": r"Epoch (\d+)", "loss": r"loss=([\d.]+)"}, "checkpoint": {"files": "out/last.ckpt"}}
+    write_spec(tmp_path, command=["python3", "train.py"], search=search, **spec)
+    bonfire = commands_in(tmp_path)
+    bonfire("run", "tune.yaml")
+    points = json.loads(bonfire("trial", "metrics", "best", "-o", "json"))
+    assert [(point["epoch"], point["value"]) for point in points] == list(enumerate([9, 9, 3, 5, 6], 1))
+    bonfire("checkpoint", "export", "best", "best.ckpt", "--best")
+    read = "import torch; print(torch.load('best.ckpt')['epoch'])"
+    assert subprocess.check_output(["python3", "-c", read], cwd=tmp_path) == b"2\n"
+
+
 def run_with_callback(folder, *arguments, workers=1, **settings):
     bonfire = commands_in(folder)
     search = {

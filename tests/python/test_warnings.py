@@ -114,6 +114,13 @@ def test_a_range_from_0_to_1_and_a_summary_that_matches_get_warnings(tmp_path):
     assert '"test loss ' in warnings_of(tmp_path, "run", "tune.yaml")["summary-value"]
 
 
+def test_one_bar_for_all_epochs_gets_a_warning(tmp_path):
+    script = r"for n in 1 2 3 4; do sleep 0.5; printf '\rloss %s' $n; echo $n > last.pt; done; echo"
+    spec = {"metrics": PRINTED, "search": grid(seed=[1]), "checkpoint": {"files": "last.pt"}}
+    write_spec(tmp_path, files=[], command=["sh", "-c", script], **spec)
+    assert "single-value" in warnings_of(tmp_path, "run", "tune.yaml")
+
+
 def test_a_pattern_that_matches_nothing_is_named_as_the_cause(tmp_path):
     write_spec(tmp_path, files=[], command=["echo", "Loss {x}"], metrics=PRINTED, search=grid(x=[1]))
     done = subprocess.run([BONFIRE, "run", "tune.yaml"], cwd=tmp_path, capture_output=True, text=True)

@@ -1,6 +1,7 @@
 //! Reads what a program reports: its metrics file, its output and its event files.
 
 pub mod advice;
+pub mod bars;
 pub mod checks;
 pub mod counting;
 pub mod evaluations;

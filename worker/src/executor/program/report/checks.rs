@@ -24,6 +24,8 @@ use crate::protocol::spool::written_files;
 
 /// Maximum number of warnings of an attempt.
 const WARNINGS_MAX: usize = 16;
+/// More checkpoints than one before and one after the training.
+const SAVES_MIN: u64 = 3;
 
 #[derive(Default)]
 pub struct Checks {
@@ -128,6 +130,14 @@ impl Run<'_> {
         }
         self.check_parameters(true);
         self.check_epochs();
+        let objective = &self.trial.spec.objective.metric;
+        let is_printed = self.program.metrics.contains_key(objective);
+        if is_printed && self.checks.values == 1 && self.checkpoints >= SAVES_MIN {
+            let text = format!(
+                "the program has saved several checkpoints, but only one value of {objective} was found in its output. So it was not stopped early, and its best checkpoint is unknown. Of a progress bar, only the last state counts: print a line in each epoch, or use metrics: tensorboard"
+            );
+            self.warn("single-value", &text);
+        }
         if let Some(line) = self.checks.summary.take() {
             let text = format!(
                 "the last value of {} is from the line {line:?}, which looks like a summary. It counts as a value of the last checkpoint. If it is not one, let the pattern in metrics match only the lines of the epochs",

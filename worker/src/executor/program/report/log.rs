@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use nix::poll::{PollFd, PollFlags, poll};
 
+use super::bars::States;
 use crate::protocol::secrets::redact;
 
 /// Longer lines are split.
@@ -80,7 +81,8 @@ pub struct Log {
 }
 
 impl Log {
-    /// Logs the output of a pipe until all writers have closed it. Calls `on_output` whenever there is some, and `on_line` with each line.
+    /// Logs the output of a pipe until all writers have closed it. Calls `on_output` whenever there is some, and `on_line` with each line
+    /// and with the [`States`] of an outer progress bar.
     ///
     /// # Errors
     /// No thread can be started.
@@ -101,7 +103,7 @@ impl Log {
         let thread = thread.spawn(move || {
             let mut pipe = BufReader::new(pipe);
             let mut lines = Lines::default();
-            let mut line = Vec::new();
+            let (mut line, mut states) = (Vec::new(), States::default());
             let secret_bytes_max = secrets.iter().map(String::len).max().unwrap_or(0);
             loop {
                 // Progress bars may print for a long time without a line break.
@@ -109,6 +111,9 @@ impl Log {
                 let line_end = bytes.iter().position(|byte| *byte == b'\n');
                 let count = line_end.map_or(bytes.len(), |end| end + 1);
                 line.extend_from_slice(&bytes[..count]);
+                for state in states.add(&bytes[..count]) {
+                    on_line(&redact(&state, &secrets));
+                }
                 pipe.consume(count);
                 on_output();
                 let is_incomplete = count > 0 && line_end.is_none();
@@ -123,7 +128,10 @@ impl Log {
                     line = text.split_off(text.floor_char_boundary(end)).into();
                 }
                 if !text.is_empty() {
-                    on_line(last_shown(&text));
+                    // Where a long line is split, an outer bar goes on.
+                    if !(is_incomplete && states.is_outer) {
+                        on_line(last_shown(&text));
+                    }
                     lines.add(last_shown(&text).to_owned());
                 }
                 if count == 0 {

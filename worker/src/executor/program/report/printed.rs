@@ -9,6 +9,7 @@ use bonfire_domain::order::FirstEpoch;
 use bonfire_domain::spec::PrintedMetrics;
 use serde_json::{Map, Value, json};
 
+use super::bars::Repeats;
 use super::counting::{Counting, OF_TRAINER};
 use super::summary::Summary;
 
@@ -26,6 +27,7 @@ pub struct Printed {
     /// Empty if there is none.
     objective: String,
     summary: Summary,
+    repeats: Repeats,
     counting: Counting,
     /// While the program has only printed epoch 0, and no metric with it: the letters before that number in each line.
     headings: Option<Vec<String>>,
@@ -40,6 +42,7 @@ impl Printed {
             position: Map::new(),
             objective: objective.to_owned(),
             summary: Summary::default(),
+            repeats: Repeats::default(),
             counting: Counting::new(first_epoch),
             headings: (first_epoch == FirstEpoch::Unknown).then(Vec::new),
             time: Duration::ZERO,
@@ -74,31 +77,42 @@ impl Printed {
         if self.metrics.is_empty() {
             return None;
         }
-        let line = without_colours(line.trim_end());
+        let text = without_colours(line);
+        let line = text.trim_end();
+        let found: Vec<(&str, &str)> = self.metrics.find(line).collect();
+        let place_of = |wanted: &str| {
+            let (_, text) = found.iter().find(|(name, _)| *name == wanted)?;
+            let start = text.as_ptr().addr() - line.as_ptr().addr();
+            Some(start..start + text.len())
+        };
+        let (epoch, objective) = (place_of("epoch"), place_of(&self.objective));
+        if let Some(rest) = self.repeats.skip(&text, objective.clone(), epoch.is_some()) {
+            return (!rest.trim().is_empty()).then(|| self.read(rest))?;
+        }
         let mut values = Map::new();
         let position = self.position.clone();
-        let (mut epoch, mut lines) = (None, String::new());
-        for (name, text) in self.metrics.find(&line) {
-            let start = text.as_ptr().addr() - line.as_ptr().addr();
-            if name == "epoch" {
-                epoch = Some(start..start + text.len());
-            } else if name == self.objective
-                && let Some(found) = self.summary.add(&line, &line[..start], text)
-            {
-                lines = format!("{}\n", json!({ "bonfire": { "summary": found } }));
-            }
+        for (name, text) in found {
             match POSITION.contains(&name) {
                 true => self.position.insert(name.to_owned(), value_of(text)),
                 false => values.insert(name.to_owned(), value_of(text)),
             };
         }
-        for name in self.not_finite(&line) {
+        for name in self.not_finite(line) {
             values.insert(name, "NaN".into());
         }
+        let mut lines = String::new();
         if let Some(epoch) = epoch {
-            self.count_epoch(&line, epoch);
+            self.count_epoch(line, epoch);
             if let Some(from_zero) = self.counting.take_change() {
                 lines += &format!("{}\n", json!({ "bonfire": { "from_zero": from_zero } }));
+            }
+        }
+        if let Some(objective) = objective {
+            let number = |name| self.position.get(name).and_then(Value::as_f64);
+            let (before, place) = (&line[..objective.start], (number("epoch"), number("step")));
+            let value = value_of(&line[objective]).as_f64();
+            if let Some(found) = self.summary.add(line, before, value, place) {
+                lines += &format!("{}\n", json!({ "bonfire": { "summary": found } }));
             }
         }
         if !values.is_empty() {
@@ -221,6 +235,33 @@ mod tests {
             let epoch = |line| serde_json::from_str::<Value>(line).unwrap()["epoch"].as_f64();
             let found: Vec<f64> = lines.lines().filter_map(epoch).collect();
             assert_eq!(found, expected, "{output}");
+        }
+    }
+
+    #[test]
+    fn the_value_in_an_outer_bar_is_read_once_with_its_own_epoch() {
+        // As Lightning draws them. The last two epochs have the same value.
+        let mut output = "\rEpoch 0: 0/8 [?]".to_owned();
+        for (epoch, loss) in [3, 1, 1].into_iter().enumerate() {
+            output += "\n\rValidation [?]\x1b[A\n\r   \x1b[A";
+            let shown = [epoch, epoch, (epoch + 1).min(2)];
+            output.extend(shown.map(|epoch| format!("\rEpoch {epoch}: 8/8 [loss={loss}.0]  ")));
+        }
+        output += "Received SIGTERM\n\rEpoch 2: 8/8 [loss=1.0]\n";
+        let patterns = [("loss", r"loss=([\d.]+)"), ("epoch", r"Epoch (\d+)")];
+        for (bytes, has_epoch) in [(1, true), (7, false), (999, true), (999, false)] {
+            let mut printed = printed(&patterns[..=usize::from(has_epoch)], FirstEpoch::Unknown);
+            let (mut states, mut lines) = (super::super::bars::States::default(), Vec::new());
+            for line in output.split_inclusive('\n') {
+                lines.extend(line.as_bytes().chunks(bytes).flat_map(|it| states.add(it)));
+                lines.extend(line.rsplit('\r').next().map(str::to_owned));
+            }
+            let lines: String = lines.iter().filter_map(|line| printed.read(line)).collect();
+            let lines = lines.lines().map(|line| line.parse::<Value>().unwrap());
+            let found = lines.filter_map(|it| Some((it["loss"].as_f64()?, it["epoch"].as_f64())));
+            let expected = [(3.0, 1.0), (1.0, 2.0), (1.0, 3.0)];
+            let expected = expected.map(|(loss, epoch)| (loss, has_epoch.then_some(epoch)));
+            assert_eq!(Vec::from_iter(found), expected, "{bytes} {has_epoch}");
         }
     }
 

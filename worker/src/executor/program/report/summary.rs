@@ -6,33 +6,68 @@ use std::collections::BTreeMap;
 const WORDINGS_MAX: usize = 64;
 const QUOTED_CHARS_MAX: usize = 100;
 
+/// The last epoch and step that a program has printed.
+pub type Place = (Option<f64>, Option<f64>);
+
 #[derive(Default)]
 pub struct Summary {
-    /// The letters before the value in each line, and how often they have occurred.
+    /// The words before the value in each line, and how often they have occurred.
     wordings: BTreeMap<String, u64>,
-    /// The last value in a usual line, as it was printed.
-    usual_value: String,
+    /// The furthest place, and the number of values since it was reached.
+    place: Place,
+    count: u64,
+    /// The fewest and the most values at the earlier places.
+    counts: Option<(u64, u64)>,
+    /// Number of lines at the end that are not like those of the epochs.
+    unusual: u64,
+    /// The last value before them.
+    usual_value: Option<f64>,
     /// The last line, if it looks like a summary.
     found: Option<String>,
 }
 
 impl Summary {
     /// Takes a line with the objective, and the text before its value. If the verdict changes, returns the new one.
-    pub fn add(&mut self, line: &str, before: &str, value: &str) -> Option<Option<&str>> {
-        let wording: String = before.chars().filter(|c| c.is_alphabetic()).collect();
-        let has_usual = self.wordings.values().any(|count| *count > 1);
-        let is_new = has_usual && !self.wordings.contains_key(&wording);
+    pub fn add(
+        &mut self,
+        line: &str,
+        before: &str,
+        value: Option<f64>,
+        place: Place,
+    ) -> Option<Option<&str>> {
+        // Not "3ms", which may become "900us".
+        let words = before.split(|c: char| !c.is_alphanumeric());
+        let wording: String = words
+            .filter(|word| !word.contains(char::is_numeric))
+            .collect();
+        let most = self.wordings.values().copied().max().unwrap_or(0);
         let has_room = self.wordings.len() < WORDINGS_MAX;
+        let seen = self.wordings.get(&wording).copied().unwrap_or(0);
         if has_room {
-            *self.wordings.entry(wording).or_default() += 1;
+            self.wordings.insert(wording, seen + 1);
         }
-        if !is_new {
-            value.clone_into(&mut self.usual_value);
+        let has_moved = place > self.place;
+        if has_moved {
+            let (count, counts) = (std::mem::take(&mut self.count), self.counts);
+            let (fewest, most) = counts.unwrap_or((count, count));
+            self.counts = (count > 0).then(|| (fewest.min(count), most.max(count)));
+            self.place = place;
+        }
+        self.count += 1;
+        // Its words have only occurred in these last lines. If they become as frequent as any, they are a second phase of the training.
+        let is_new = has_room && seen <= self.unusual && seen + 1 < most;
+        // All epochs had equally many values, and this one has more, as after a last call of `evaluate`.
+        let is_extra = self
+            .counts
+            .is_some_and(|(fewest, most)| fewest == most && self.count > most);
+        if !has_moved && (is_new || is_extra) {
+            self.unusual += 1;
+        } else {
+            (self.unusual, self.usual_value) = (0, value);
         }
         // A summary that repeats the value of the last epoch does no harm.
-        let is_other = value.parse::<f64>().ok() != self.usual_value.parse().ok();
         let found =
-            (is_new && has_room && is_other).then(|| line.chars().take(QUOTED_CHARS_MAX).collect());
+            (value != self.usual_value).then(|| line.chars().take(QUOTED_CHARS_MAX).collect());
         let has_changed = std::mem::replace(&mut self.found, found) != self.found;
         has_changed.then_some(self.found.as_deref())
     }
@@ -43,21 +78,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_last_line_in_new_words_with_another_value_is_a_summary() {
+    fn last_lines_that_are_no_epoch_and_have_another_value_are_a_summary() {
+        // A line may begin with its epoch.
         for (output, expected) in [
-            ("epoch 1 loss 3;epoch 2 loss 2;test loss 1", true),
-            ("loss 1;loss 2;best epoch 1 loss 1;test loss 1", true),
-            ("epoch 1 loss 3;epoch 2 loss 2;final loss 2.0", false),
+            ("1 loss 3;2 loss 2;test loss 1", true),
+            ("1 loss 3;2 loss 2;2 loss 1", true),
+            ("1 loss 1;2 loss 2;1 best loss 1", true),
+            ("loss 1;loss 2;best loss 1;test loss 1", true),
+            ("loss 3;loss 2;loss 4;test loss 1;test loss 1.5", true),
+            ("1 loss 3;2 loss 2;final loss 2.0", false),
+            ("1 loss 3;1 loss 2;2 loss 2;2 loss 1", false),
+            ("1 loss 3;2 loss 2;3 other loss 1", false),
+            ("3ms loss 3;3ms loss 2;900us loss 1", false),
             ("loss 3;loss 2;new best loss 1;loss 4", false),
-            ("start loss 3;epoch 1 loss 2", false),
+            ("start loss 3;epoch loss 2", false),
             ("frozen loss 3;frozen loss 2;all loss 2.5;all loss 1", false),
         ] {
-            let (mut summary, mut is_found) = (Summary::default(), false);
+            let (mut summary, mut is_found, mut epoch) = (Summary::default(), false, None);
             for line in output.split(';') {
                 let (before, value) = line.rsplit_once(' ').unwrap();
-                is_found = summary
-                    .add(line, before, value)
-                    .map_or(is_found, |found| found.is_some());
+                epoch = line.split(' ').next().unwrap().parse().ok().or(epoch);
+                let found = summary.add(line, before, value.parse().ok(), (epoch, None));
+                is_found = found.map_or(is_found, |found| found.is_some());
             }
             assert_eq!(is_found, expected, "{output}");
         }
