@@ -134,7 +134,7 @@ impl Run<'_> {
         let is_printed = self.program.metrics.contains_key(objective);
         if is_printed && self.checks.values == 1 && self.checkpoints >= SAVES_MIN {
             let text = format!(
-                "the program has saved several checkpoints, but only one value of {objective} was found in its output. So it was not stopped early, and its best checkpoint is unknown. Of a progress bar, only the last state counts: print a line in each epoch, or use metrics: tensorboard"
+                "the program has saved several checkpoints, but only one value of {objective} was found in its output. So it was not stopped early, and its best checkpoint is unknown. Of a progress bar, only the last state counts: print a line in each epoch, give each epoch a bar with leave=True, or use metrics: tensorboard"
             );
             self.warn("single-value", &text);
         }

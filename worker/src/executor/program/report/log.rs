@@ -82,7 +82,7 @@ pub struct Log {
 
 impl Log {
     /// Logs the output of a pipe until all writers have closed it. Calls `on_output` whenever there is some, and `on_line` with each line
-    /// and with the [`States`] of an outer progress bar.
+    /// and with the [`States`] of progress bars.
     ///
     /// # Errors
     /// No thread can be started.
@@ -128,9 +128,9 @@ impl Log {
                     line = text.split_off(text.floor_char_boundary(end)).into();
                 }
                 if !text.is_empty() {
-                    // Where a long line is split, an outer bar goes on.
-                    if !(is_incomplete && states.is_outer) {
-                        on_line(last_shown(&text));
+                    // Where a long line is split, a bar goes on.
+                    if !(is_incomplete && states.is_passed) {
+                        on_line(last_shown(&text).trim_end_matches('\r'));
                     }
                     lines.add(last_shown(&text).to_owned());
                 }

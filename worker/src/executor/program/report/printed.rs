@@ -9,7 +9,7 @@ use bonfire_domain::order::FirstEpoch;
 use bonfire_domain::spec::PrintedMetrics;
 use serde_json::{Map, Value, json};
 
-use super::bars::Repeats;
+use super::bars::{Bars, is_state};
 use super::counting::{Counting, OF_TRAINER};
 use super::summary::Summary;
 
@@ -20,6 +20,9 @@ const HEADINGS_MAX: usize = 16;
 /// Lines that arrive within this time get the same one: the program may have held them back in a buffer.
 const TOGETHER: Duration = Duration::from_millis(10);
 
+const OLD_VALUES: &str = "a progress bar goes on showing a value of the objective while it advances. If that is the value of the epoch \
+before, values and checkpoints are one epoch apart: print a line after each validation, and let the pattern in metrics match only that";
+
 pub struct Printed {
     metrics: PrintedMetrics,
     /// The last epoch and step. Many programs print them in a line of their own.
@@ -27,7 +30,7 @@ pub struct Printed {
     /// Empty if there is none.
     objective: String,
     summary: Summary,
-    repeats: Repeats,
+    bars: Bars,
     counting: Counting,
     /// While the program has only printed epoch 0, and no metric with it: the letters before that number in each line.
     headings: Option<Vec<String>>,
@@ -42,7 +45,7 @@ impl Printed {
             position: Map::new(),
             objective: objective.to_owned(),
             summary: Summary::default(),
-            repeats: Repeats::default(),
+            bars: Bars::default(),
             counting: Counting::new(first_epoch),
             headings: (first_epoch == FirstEpoch::Unknown).then(Vec::new),
             time: Duration::ZERO,
@@ -78,20 +81,42 @@ impl Printed {
             return None;
         }
         let text = without_colours(line);
-        let line = text.trim_end();
-        let found: Vec<(&str, &str)> = self.metrics.find(line).collect();
-        let place_of = |wanted: &str| {
-            let (_, text) = found.iter().find(|(name, _)| *name == wanted)?;
-            let start = text.as_ptr().addr() - line.as_ptr().addr();
-            Some(start..start + text.len())
-        };
-        let (epoch, objective) = (place_of("epoch"), place_of(&self.objective));
-        if let Some(rest) = self.repeats.skip(&text, objective.clone(), epoch.is_some()) {
-            return (!rest.trim().is_empty()).then(|| self.read(rest))?;
+        let value = self.place_of(&self.objective, &text);
+        if is_state(line) {
+            let state = self
+                .bars
+                .add_state(&text, value.map(|place| &text[place]))?;
+            return self.read_metrics(state.trim_end());
         }
+        let was_old = self.bars.shows_old_values;
+        let rest = self.bars.add_line(&text, value);
+        let lines = self.read_metrics(rest.trim_end())?;
+        Some(match self.bars.shows_old_values && !was_old {
+            true => format!(
+                "{}\n{lines}",
+                json!({ "bonfire": { "warning": ["bar-value", OLD_VALUES] } })
+            ),
+            false => lines,
+        })
+    }
+
+    fn place_of(&self, metric: &str, line: &str) -> Option<Range<usize>> {
+        let (_, text) = self
+            .metrics
+            .find(line.trim_end())
+            .find(|(name, _)| *name == metric)?;
+        let start = text.as_ptr().addr() - line.as_ptr().addr();
+        Some(start..start + text.len())
+    }
+
+    fn read_metrics(&mut self, line: &str) -> Option<String> {
+        let (epoch, objective) = (
+            self.place_of("epoch", line),
+            self.place_of(&self.objective, line),
+        );
         let mut values = Map::new();
         let position = self.position.clone();
-        for (name, text) in found {
+        for (name, text) in self.metrics.find(line) {
             match POSITION.contains(&name) {
                 true => self.position.insert(name.to_owned(), value_of(text)),
                 false => values.insert(name.to_owned(), value_of(text)),
@@ -235,33 +260,6 @@ mod tests {
             let epoch = |line| serde_json::from_str::<Value>(line).unwrap()["epoch"].as_f64();
             let found: Vec<f64> = lines.lines().filter_map(epoch).collect();
             assert_eq!(found, expected, "{output}");
-        }
-    }
-
-    #[test]
-    fn the_value_in_an_outer_bar_is_read_once_with_its_own_epoch() {
-        // As Lightning draws them. The last two epochs have the same value.
-        let mut output = "\rEpoch 0: 0/8 [?]".to_owned();
-        for (epoch, loss) in [3, 1, 1].into_iter().enumerate() {
-            output += "\n\rValidation [?]\x1b[A\n\r   \x1b[A";
-            let shown = [epoch, epoch, (epoch + 1).min(2)];
-            output.extend(shown.map(|epoch| format!("\rEpoch {epoch}: 8/8 [loss={loss}.0]  ")));
-        }
-        output += "Received SIGTERM\n\rEpoch 2: 8/8 [loss=1.0]\n";
-        let patterns = [("loss", r"loss=([\d.]+)"), ("epoch", r"Epoch (\d+)")];
-        for (bytes, has_epoch) in [(1, true), (7, false), (999, true), (999, false)] {
-            let mut printed = printed(&patterns[..=usize::from(has_epoch)], FirstEpoch::Unknown);
-            let (mut states, mut lines) = (super::super::bars::States::default(), Vec::new());
-            for line in output.split_inclusive('\n') {
-                lines.extend(line.as_bytes().chunks(bytes).flat_map(|it| states.add(it)));
-                lines.extend(line.rsplit('\r').next().map(str::to_owned));
-            }
-            let lines: String = lines.iter().filter_map(|line| printed.read(line)).collect();
-            let lines = lines.lines().map(|line| line.parse::<Value>().unwrap());
-            let found = lines.filter_map(|it| Some((it["loss"].as_f64()?, it["epoch"].as_f64())));
-            let expected = [(3.0, 1.0), (1.0, 2.0), (1.0, 3.0)];
-            let expected = expected.map(|(loss, epoch)| (loss, has_epoch.then_some(epoch)));
-            assert_eq!(Vec::from_iter(found), expected, "{bytes} {has_epoch}");
         }
     }
 
