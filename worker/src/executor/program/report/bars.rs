@@ -132,7 +132,19 @@ impl Bars {
         };
         self.last = Some(bar.key());
         let value = value?;
-        let before = self.shown.take().filter(|it| it.total == bar.total);
+        let before = self
+            .shown
+            .take()
+            .filter(|it| it.total == bar.total || it.value == value);
+        // The outer bar may get another total and keep its value, as after Lightning has continued within an epoch.
+        if before
+            .as_ref()
+            .zip(self.outer.as_ref())
+            .is_some_and(|(before, outer)| before.total == outer.0)
+            && !self.others.contains(&bar.key())
+        {
+            self.outer = Some(bar.key());
+        }
         let same = before.as_ref().filter(|it| it.value == value);
         let (is_same, since) = (same.is_some(), same.and_then(|it| it.since));
         self.shown = Some(Shown {
@@ -193,5 +205,26 @@ impl Bars {
             .as_ref()
             .is_some_and(|outer| outer.0 == bar.total)
             && !self.others.contains(&bar.key())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outer_bar_that_gets_another_total_keeps_its_old_value_to_itself() {
+        let mut bars = Bars::default();
+        bars.add_state("Training: 5/? [00:01]", None);
+        bars.add_line("Training: 5/? [00:01]\n", None);
+        bars.add_state("Validation: 0/2 [00:00]", None);
+        bars.add_state("\r", None);
+        assert!(
+            bars.add_state("Training: 5/? [00:02, 7]", Some("7"))
+                .is_some()
+        );
+        let next = "Epoch 2: 5/9 [00:01, 7]";
+        assert_eq!(bars.add_state(next, Some("7")), None);
+        assert_eq!(bars.add_line(next, Some(21..22)), "");
     }
 }
