@@ -84,6 +84,10 @@ impl States {
     }
 }
 
+pub fn is_bar(text: &str) -> bool {
+    parse(text).is_some()
+}
+
 /// Whether a text is from [`States`], and not a line.
 pub fn is_state(text: &str) -> bool {
     let Some(text) = text.strip_suffix('\r') else {

@@ -9,7 +9,7 @@ use bonfire_domain::order::FirstEpoch;
 use bonfire_domain::spec::PrintedMetrics;
 use serde_json::{Map, Value, json};
 
-use super::bars::{Bars, is_state};
+use super::bars::{Bars, is_bar, is_state};
 use super::counting::{Counting, OF_TRAINER};
 use super::summary::Summary;
 
@@ -31,6 +31,8 @@ pub struct Printed {
     objective: String,
     summary: Summary,
     bars: Bars,
+    /// Whether a state of a progress bar has shown epoch 0. Its line may only end in a later epoch.
+    has_bar_of_zero: bool,
     counting: Counting,
     /// While the program has only printed epoch 0, and no metric with it: the letters before that number in each line.
     headings: Option<Vec<String>>,
@@ -46,6 +48,7 @@ impl Printed {
             objective: objective.to_owned(),
             summary: Summary::default(),
             bars: Bars::default(),
+            has_bar_of_zero: false,
             counting: Counting::new(first_epoch),
             headings: (first_epoch == FirstEpoch::Unknown).then(Vec::new),
             time: Duration::ZERO,
@@ -83,6 +86,9 @@ impl Printed {
         let text = without_colours(line);
         let value = self.place_of(&self.objective, &text);
         if is_state(line) {
+            self.has_bar_of_zero |= self
+                .place_of("epoch", &text)
+                .is_some_and(|at| &text[at] == "0");
             let state = self
                 .bars
                 .add_state(&text, value.map(|place| &text[place]))?;
@@ -158,6 +164,10 @@ impl Printed {
         let Some(epoch) = value_of(text).as_f64().filter(|epoch| *epoch >= 0.0) else {
             return;
         };
+        // Only for a bar: the program's own lines may count from 1 all the same.
+        if self.has_bar_of_zero && is_bar(line) {
+            self.counting.count(0.0);
+        }
         let mut heading = line[..place.start].to_owned();
         heading.retain(char::is_alphabetic);
         // "Starting from epoch 0" is no epoch, if the next one is printed in other words.
@@ -251,6 +261,16 @@ mod tests {
             ),
             (Unknown, "at epoch 0;epoch 1 loss 1;loss 1", [1.0, 1.0]),
             (Unknown, "epoch 0.0 loss 1;epoch 1.0 loss 1", [0.0, 1.0]),
+            (
+                Unknown,
+                "epoch 0 1/2 [00:01]\r;epoch 1 2/2 [00:01];loss 1;loss 1",
+                [2.0, 2.0],
+            ),
+            (
+                Unknown,
+                "epoch 0 1/2 [00:01]\r;epoch 1 loss 1;loss 1",
+                [1.0, 1.0],
+            ),
             (Zero, "from epoch 2;epoch 3 loss 1;loss 1", [4.0, 4.0]),
             (One, "epoch 0 loss 1;epoch 1 loss 1", [0.0, 1.0]),
         ] {
