@@ -154,6 +154,7 @@ class _Output:
 
         # A new TextIOWrapper asks its file whether it is seekable.
         raw.seekable = note_wrapper
+        # The program must not turn the buffer of the original stream back on.
         stream.reconfigure = lambda **new: reconfigure(**{**new, "line_buffering": True})
 
     def watch(self) -> None:

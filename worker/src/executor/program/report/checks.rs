@@ -134,13 +134,13 @@ impl Run<'_> {
         let is_printed = self.program.metrics.contains_key(objective);
         if is_printed && self.checks.values == 1 && self.checkpoints >= SAVES_MIN {
             let text = format!(
-                "the program has saved several checkpoints, but only one value of {objective} was found in its output. So it was not stopped early, and its best checkpoint is unknown. Of a progress bar, only the last state counts: print a line in each epoch, give each epoch a bar with leave=True, or use metrics: tensorboard"
+                "the program has saved several checkpoints, but only one value of {objective} was found in its output. So it was not stopped early, and its best checkpoint is unknown. Only the last state of a progress bar counts: print a line in each epoch, give each epoch a bar with leave=True, or use metrics: tensorboard"
             );
             self.warn("single-value", &text);
         }
         if let Some(line) = self.checks.summary.take() {
             let text = format!(
-                "the last value of {} is from the line {line:?}, which looks like a summary. It counts as a value of the last checkpoint. If it is not one, let the pattern in metrics match only the lines of the epochs",
+                "the last value of {} is from the line {line:?}, which looks like a summary. It counts as a value of the last epoch. If that is wrong, let the pattern in metrics match only the lines of the epochs",
                 self.trial.spec.objective.metric
             );
             self.warn("summary-value", &text);

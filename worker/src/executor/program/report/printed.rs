@@ -84,7 +84,8 @@ impl Printed {
             return None;
         }
         let text = without_colours(line);
-        let value = self.place_of(&self.objective, &text);
+        let value = is_bar(&text).then(|| self.place_of(&self.objective, &text));
+        let value = value.flatten();
         if is_state(line) {
             self.has_bar_of_zero |= self
                 .place_of("epoch", &text)
@@ -111,18 +112,19 @@ impl Printed {
             .metrics
             .find(line.trim_end())
             .find(|(name, _)| *name == metric)?;
-        let start = text.as_ptr().addr() - line.as_ptr().addr();
-        Some(start..start + text.len())
+        Some(place_in(line, text))
     }
 
     fn read_metrics(&mut self, line: &str) -> Option<String> {
-        let (epoch, objective) = (
-            self.place_of("epoch", line),
-            self.place_of(&self.objective, line),
-        );
+        let (mut epoch, mut objective) = (None, None);
         let mut values = Map::new();
         let position = self.position.clone();
         for (name, text) in self.metrics.find(line) {
+            if name == "epoch" {
+                epoch = Some(place_in(line, text));
+            } else if name == self.objective {
+                objective = Some(place_in(line, text));
+            }
             match POSITION.contains(&name) {
                 true => self.position.insert(name.to_owned(), value_of(text)),
                 false => values.insert(name.to_owned(), value_of(text)),
@@ -201,6 +203,12 @@ impl Printed {
             .filter(|name| !POSITION.contains(name));
         names.map(str::to_owned).collect()
     }
+}
+
+/// `part` must be a slice of `line`.
+fn place_in(line: &str, part: &str) -> Range<usize> {
+    let start = part.as_ptr().addr() - line.as_ptr().addr();
+    start..start + part.len()
 }
 
 /// Replaces the words for numbers that are not finite.
