@@ -16,6 +16,7 @@ import samples
 import timm
 import torch
 from peers import image_features, read_images, text_features
+
 from transformers import AutoModel, AutoTokenizer
 
 BONFIRE = os.environ["BONFIRE_BIN"]

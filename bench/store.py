@@ -10,7 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from seaweed import BUCKET, KEY, SECRET, WITHOUT_CREDENTIALS, seaweed, with_credentials
+from support.seaweed import BUCKET, KEY, SECRET, WITHOUT_CREDENTIALS, seaweed, with_credentials
 
 BONFIRE = os.environ["BONFIRE_BIN"]
 MIB = 1 << 20

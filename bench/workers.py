@@ -14,9 +14,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from fleet import BONFIRE
-from members import executors, memory_peaks, points, slowed, workers, write_spec
-from waiting import wait_until
+from support.members import executors, memory_peaks, points, slowed, workers, write_spec
+from support.paths import BONFIRE
+from support.waiting import wait_until
 
 PEERS = Path(__file__).parent / "peers"
 DDP = "PyTorch DDP"

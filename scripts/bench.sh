@@ -41,29 +41,29 @@ if [ "${1:-}" = store ]; then
   export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}"
   weed="$(bench/peers/install.sh weed)"
   rclone="$(bench/peers/install.sh rclone)"
-  PATH="$PATH:${weed%/*}:${rclone%/*}" PYTHONPATH=tests/python exec scripts/python.sh bench/store.py "${@:2}"
+  PATH="$PATH:${weed%/*}:${rclone%/*}" PYTHONPATH=tests exec scripts/python.sh bench/store.py "${@:2}"
 fi
 
 if [ "${1:-}" = collective ] && [[ "${2:-}" = G[789] ]]; then
   # Further arguments are more of these IDs, and those of bench/workers.py. BONFIRE_BIN may name a binary that is already built. G9 needs root.
   [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
   export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}"
-  PYTHONPATH=tests/python exec scripts/python.sh bench/workers.py "${@:2}"
+  PYTHONPATH=tests exec scripts/python.sh bench/workers.py "${@:2}"
 fi
 
 if [ "${1:-}" = pretrained ]; then
   # Further arguments are IDs and --pairs N. BONFIRE_BIN may name a binary that is already built.
   [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
-  export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}" BONFIRE_PYTHON=tests/pretrained
+  export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}" BONFIRE_PYTHON=tests/soak/pretrained
   bench/peers/install.sh fortunes >/dev/null
-  PYTHONPATH=tests/pretrained exec scripts/python.sh bench/pretrained.py "${@:2}"
+  PYTHONPATH=tests/soak/pretrained exec scripts/python.sh bench/pretrained.py "${@:2}"
 fi
 
 if [ "${1:-}" = gpu-speed ]; then
   # Needs a GPU, and takes the first one of CUDA_VISIBLE_DEVICES. BONFIRE_BIN may name a binary with CUDA that is already built.
   visible="${CUDA_VISIBLE_DEVICES:-0}"
   export CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES="${visible%%,*}"
-  [ -n "${BONFIRE_BIN:-}" ] || PATH="$PWD/tests/gpu/stand_in:$PATH" cargo build --release --locked --package bonfire --features cuda >&2
+  [ -n "${BONFIRE_BIN:-}" ] || PATH="$PWD/tests/support/stand_in:$PATH" cargo build --release --locked --package bonfire --features cuda >&2
   export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}"
   python="$(bench/peers/install.sh gpu)"
   # bonfire finds NVIDIA's compiler through python3.
@@ -75,7 +75,7 @@ export BONFIRE_BIN="$CARGO_TARGET_DIR/release/bonfire"
 if [ "${1:-}" = gpu ]; then
   # These figures are counts, so they need no optimised build. Further arguments are settings, such as train.precision=f16.
   . scripts/gpu-build.sh
-  PYTHONPATH=tests/gpu:tests/python exec scripts/python.sh bench/gpu_calls.py "${@:2}"
+  PYTHONPATH=tests/soak/gpu:tests exec scripts/python.sh bench/gpu_calls.py "${@:2}"
 fi
 
 # If LIBTORCH is set (docs/reference/gpu.md), T2 also measures the engine torch.

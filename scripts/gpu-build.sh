@@ -2,10 +2,10 @@
 
 # Always the same packages and features. With others, Cargo would build the tensor crates again.
 gpu_build=(--locked --profile gpu --features bonfire/cuda --package bonfire --package bonfire-engine)
-export PATH="$PWD/tests/gpu/stand_in:$PATH" # the build must not depend on the machine's nvcc
+export PATH="$PWD/tests/support/stand_in:$PATH" # the build must not depend on the machine's nvcc
 cargo build "${gpu_build[@]}" --bin bonfire >&2
 export BONFIRE_BIN="$CARGO_TARGET_DIR/gpu/bonfire"
 # scripts/python.sh then uses an environment with NVIDIA's compiler.
-export BONFIRE_PYTHON=tests/gpu
+export BONFIRE_PYTHON=tests/soak/gpu
 # Mesa's software driver takes most of its time to compile kernels. By default, each test's worker would have a cache of its own.
 export MESA_SHADER_CACHE_DIR="$CARGO_TARGET_DIR/gpu/mesa"

@@ -1,10 +1,13 @@
 #!/usr/bin/env bash
 # Checks what the tests need, and installs what it can: as root with apt-get, and otherwise into the target folder with micromamba, npm,
-# pip and Cargo. Fails if something is missing without which no test can run. With `rust`, it leaves out what only Python tests need.
+# pip and Cargo. Fails if something is missing without which no test can run.
+#
+#   scripts/install-for-tests.sh [rust|core|all]  for the Rust tests; also for the core of the Python tests; for all tests (the default)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target="${CARGO_TARGET_DIR:-$PWD/target}"
 programs="$target/programs"
+scope="${1:-all}"
 
 has() { # PROGRAM; tests/conftest.py searches the same folders
   local folders=(/usr/sbin /usr/lib/postgresql/*/bin "$programs"/*/bin "$target/azurite/node_modules/.bin") IFS=:
@@ -54,8 +57,8 @@ required 'a C++ compiler' g++ c++ --version
 required make make make --version
 required git git git --version
 required 'Python 3.11 or newer' python3 is_at_least 3.11 python3 --version
-if [ "${1:-}" != rust ]; then
-  required "Python's module venv" python3-venv python3 -c 'import ensurepip, venv'
+[ "$scope" = rust ] || required "Python's module venv" python3-venv python3 -c 'import ensurepip, venv'
+if [ "$scope" = all ]; then
   required openssl openssl openssl version
   required perl perl perl --version
   required readelf binutils readelf --version
@@ -74,8 +77,8 @@ if ! PATH="$programs/cargo-nextest/bin:$PATH" is_at_least "$nextest" cargo-nexte
 fi
 
 optional ip iproute2 ''
-if [ "${1:-}" != rust ]; then
-  scripts/python.sh -c ''
+[ "$scope" = rust ] || scripts/python.sh -c ''
+if [ "$scope" = all ]; then
   BONFIRE_PYTHON=package scripts/python.sh -c ''
   has chromium-browser || has google-chrome || optional chromium chromium ''
   optional initdb postgresql postgresql

@@ -13,18 +13,15 @@ ruff() {
   scripts/python.sh -m ruff format --check "$@"
   scripts/python.sh -m ruff check "$@"
 }
-for_programs=(worker/src/agent/python/{stacks,accelerate_launch.py,observe.py,restored_paths.py} worker/src/executor/program/start/environment)
-ruff tests/python tests/arm tests/by_hand tests/clusters tests/engines tests/functions tests/gpu tests/histories tests/pretrained tests/sharding tests/spark bench/peers
-ruff python examples/{fsdp,large-dataset,notebook,pytorch,random-forest,scikit-learn,torchrun,transformers}
-ruff --config tests/python/ruff.toml tests/conftest.py crates/engine/tests/autocast examples/spark bench/{gpu_calls,pretrained,store,workers}.py package "${for_programs[@]}"
-ruff --config tests/python/ruff.toml tests/event_files
-ruff --config tests/python/ruff.toml tests/ddp/{judge_language_model,test_checkpoints,unchanged,with_callback}.py
+for_programs=(crates/launch/python/*.py worker/src/executor/program/start/environment)
+ruff tests bench/peers python examples/{fsdp,large-dataset,notebook,pytorch,random-forest,scikit-learn,torchrun,transformers}
+ruff --config tests/pyproject.toml crates/engine/tests/autocast examples/spark bench/{gpu_calls,pretrained,store,workers}.py package "${for_programs[@]}"
 scripts/python.sh -m mypy --strict python/bonfire package "${for_programs[@]}"
 scripts/python.sh -m mypy --strict --ignore-missing-imports examples/fsdp
 scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
-MYPYPATH=tests/gpu:tests/python scripts/python.sh -m mypy --strict bench/gpu_calls.py
-MYPYPATH=tests/python scripts/python.sh -m mypy --strict bench/store.py bench/workers.py
-MYPYPATH=tests/pretrained scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/pretrained.py
+MYPYPATH=tests/soak/gpu:tests scripts/python.sh -m mypy --strict bench/gpu_calls.py
+MYPYPATH=tests scripts/python.sh -m mypy --strict bench/store.py bench/workers.py
+MYPYPATH=tests/soak/pretrained scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/pretrained.py
 
 oxlint="$CARGO_TARGET_DIR/oxlint-1.99.0"
 if [ ! -d "$oxlint" ] && command -v npm >/dev/null; then
@@ -60,4 +57,5 @@ else
 fi
 if command -v shellcheck >/dev/null; then
   shellcheck scripts/{image,install-for-tests,lint,package,test}.sh
+  shellcheck --external-sources --shell bash --severity warning scripts/soak.sh tests/support/soak.sh tests/soak/*/run.sh
 fi

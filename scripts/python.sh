@@ -9,7 +9,9 @@ if ! cmp -s "$requirements" "$home/requirements.txt"; then
   echo "installing $requirements with pip" >&2
   rm -rf "$home"
   python3 -m venv "$home"
-  "$home/bin/pip" install --quiet --disable-pip-version-check --requirement "$requirements" >&2
+  # The tests import only a small part of the packages, and Python compiles that part at its first use.
+  "$home/bin/pip" install --quiet --disable-pip-version-check --no-compile --requirement "$requirements" >&2
   cp "$requirements" "$home/"
 fi
+unset PYTHONDONTWRITEBYTECODE
 exec "$home/bin/python" "$@"

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Prints the folder of a Python environment with tests/ddp/requirements.txt: PyTorch, transformers and Lightning. Installs it first if it is
+# Prints the folder of a Python environment with tests/support/torch/requirements.txt: PyTorch, transformers and Lightning. Installs it first if it is
 # not there (3 GB). BONFIRE_TORCH may name another environment with these packages.
 set -euo pipefail
 here="$(cd "$(dirname "$0")/.." && pwd)"
-requirements="$here/tests/ddp/requirements.txt"
+requirements="$here/tests/support/torch/requirements.txt"
 home="${CARGO_TARGET_DIR:-$here/target}/torch"
 if [ "${BONFIRE_TORCH:-$home}" = "$home" ] && ! cmp -s "$requirements" "$home/requirements.txt"; then
   echo "installing PyTorch with pip (3 GB)" >&2

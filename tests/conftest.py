@@ -2,7 +2,6 @@
 
 import os
 import signal
-import sys
 from collections import Counter
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
@@ -15,11 +14,12 @@ HERE = Path(__file__).parent
 # For each of setup, test and teardown; 0 for no limit. .config/nextest.toml has the same limit for Rust.
 SECONDS_MAX = float(os.environ.get("BONFIRE_TEST_SECONDS", "900"))
 
+pytest.register_assert_rewrite("support")
+
 Report = pytest.TestReport | pytest.CollectReport
 
 
 def pytest_configure() -> None:
-    sys.path.insert(0, str(HERE / "python"))
     target = Path(os.environ.get("CARGO_TARGET_DIR", HERE.parent / "target")).absolute()
     installed = [*target.glob("programs/*/bin"), target / "azurite/node_modules/.bin"]
     # Debian has servers outside the PATH of ordinary users.

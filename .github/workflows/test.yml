@@ -35,7 +35,16 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv mesa-vulkan-drivers
-      - run: rustup component add clippy
       - run: scripts/soak.sh gpu-steps
         env:
           CI: "true"
+
+  features:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup component add clippy
+      - run: scripts/soak.sh features

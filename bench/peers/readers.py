@@ -32,7 +32,7 @@ os.environ.update(AWS_EC2_METADATA_DISABLED="true", HF_HUB_OFFLINE="1", LITDATA_
 os.environ.update(GLOO_SOCKET_IFNAME="lo", no_proxy="127.0.0.1")
 
 import bonfire
-import bonfire._loader
+import bonfire._reader._loader
 import litdata
 import pyarrow.parquet
 import streaming

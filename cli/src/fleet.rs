@@ -5,6 +5,7 @@ pub mod open;
 pub mod queue;
 mod repair;
 pub mod restore;
+mod temporary;
 pub mod token;
 pub mod up;
 pub mod worker_check;

@@ -21,6 +21,7 @@ pub mod validate;
 
 use std::time::Duration;
 
+use bonfire_client::repair::losses_of_pause;
 use bonfire_client::sweep::{baseline, own};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
@@ -312,6 +313,10 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
     let is_local = link.local().is_some();
     let row = own::find_sweep(&link.fleet, selector).await?;
     let (sweep, deployment) = (&row.sweep, row.tags.get(DEPLOYMENT));
+    let losses = match action {
+        SweepAction::Pause => losses_of_pause(&link.fleet, sweep).await,
+        _ => Vec::new(),
+    };
     let name = documents::control(&link.fleet, sweep, action).await;
     let name = name.map_err(|error| {
         let failure = Error::from(error).context(sweep);
@@ -324,7 +329,13 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
             false => failure,
         }
     })?;
+    losses
+        .iter()
+        .for_each(|loss| crate::output::warn_always(loss));
     if deletes {
+        link.local()
+            .iter()
+            .for_each(|local| crate::connect::local::remove_outputs(local.data(), &name));
         link.set_pool_file(&name, None);
         let document = json!({ "sweep": name, "deleted": true });
         return print_result(&document, || format!("{name} is deleted"));
@@ -345,7 +356,7 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
     };
     print_result(&document, || match cancels {
         true => format!("{name} is cancelled"),
-        false => format!("{name} is paused; running trials save a checkpoint"),
+        false => format!("{name} is paused; running trials are told to save and end"),
     })?;
     if let Some(deployment) = deployment {
         note(&format!(
@@ -394,7 +405,7 @@ async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
         let has_ended = matches!(row.state.as_str(), "completed" | "cancelled");
         if !has_ended && has_files(&front.link, &row.sweep).await {
             note(&format!(
-                "{} continues with its original files; to use changed files, start a new sweep with: bonfire run SPEC",
+                "{} is resumed with its original files; to use changed files, start a new sweep with: bonfire run SPEC",
                 row.sweep
             ));
         }

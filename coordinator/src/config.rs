@@ -95,6 +95,10 @@ pub struct Limits {
     pub streams_max: u32,
     /// Maximum size of a blob.
     pub blob_bytes_max: u64,
+    /// The most outputs that are stored of one attempt of a program, unless its spec has `keep`. The rest stays on the worker.
+    pub output_bytes_max: u64,
+    /// Workers delete outputs that could not be stored after this time.
+    pub output_keep_seconds: u64,
     /// Age after which uploaded blobs are deleted if nothing uses them.
     pub blob_orphan_seconds: u64,
     /// How long the files that a backup names stay in the store.
@@ -123,6 +127,8 @@ impl Default for Limits {
             connections_max: 32_768,
             streams_max: 512,
             blob_bytes_max: 64 << 30,
+            output_bytes_max: 100_000_000_000,
+            output_keep_seconds: bonfire_domain::outputs::KEEP_SECONDS,
             blob_orphan_seconds: 3_600,
             backup_keep_seconds: 7 * 24 * 3_600,
             journal_bytes_max: 8 << 20,

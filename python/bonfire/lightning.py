@@ -20,7 +20,9 @@ import lightning.pytorch as pl
 from lightning.pytorch.loggers.logger import DummyLogger
 
 import bonfire
-from bonfire import _optimizers
+
+from ._runtime import _optimizers
+from ._runtime._stopping import exit_stopped, handle_sigterm
 
 
 class _Logger(DummyLogger):
@@ -100,7 +102,7 @@ class Callback(pl.Callback):
         others = [other for other in trainer.loggers if not isinstance(other, _Logger)]
         trainer.loggers = [*others, _Logger(trainer, self._position)]
         # Lightning's own handler would end the training without a checkpoint.
-        bonfire._handle_sigterm()
+        handle_sigterm()
 
     def on_train_epoch_start(self, trainer: pl.Trainer, *_: Any) -> None:
         self._stop_if_asked(trainer)
@@ -130,7 +132,7 @@ class Callback(pl.Callback):
         if self._is_trial and decide(bonfire.should_stop(), all=False):
             self._save(trainer)
             # With trainer.should_stop, the script would go on as if the training were complete.
-            bonfire._exit_stopped()
+            exit_stopped()
 
     def _save(self, trainer: pl.Trainer) -> None:
         if self._position.get("step") in (None, self._saved_step):

@@ -20,8 +20,11 @@ from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState
 from transformers import TrainingArguments as Arguments
 
 import bonfire
-from bonfire import _optimizers
-from bonfire._loader import Batches
+
+from ._reader._loader import Batches
+from ._runtime import _optimizers
+from ._runtime._reporting import position_of
+from ._runtime._stopping import exit_stopped
 
 # In each checkpoint: the parameters and settings with which the training has begun.
 _SETTINGS = "bonfire_settings.json"
@@ -130,7 +133,7 @@ class Callback(TrainerCallback):
             self._save(args, state)
         if must_stop and not self._is_epoch_ending:
             # With should_training_stop, the script would go on as if the training were complete.
-            bonfire._exit_stopped()
+            exit_stopped()
 
     def _save(self, args: Arguments, state: TrainerState) -> None:
         folder = _checkpoint(args, state.global_step)
@@ -142,7 +145,7 @@ class Callback(TrainerCallback):
         if shard:
             torch.distributed.barrier()
         if shard or state.is_world_process_zero:
-            position = bonfire._position(state.epoch, state.global_step)
+            position = position_of(state.epoch, state.global_step)
             best = filter(None, [_best_checkpoint(args, state)])
             bonfire._save(folder, position, shard, best, in_place=True, is_shared=shard)
 

@@ -1,4 +1,4 @@
-//! Which GPUs a worker offers, and which of them programs get. `tests/gpu` has the tests of built-in models on GPUs.
+//! Which GPUs a worker offers, and which of them programs get. `tests/soak/gpu` has the tests of built-in models on GPUs.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -14,7 +14,7 @@ fn worker(fleet: &Fleet, flags: &[&str], variables: &[(&str, &str)]) -> Child {
     let mut compiler = Command::new("cc");
     compiler.args(["-std=gnu2x", "-shared", "-fPIC", "-o"]);
     compiler.arg(fleet.dir.path().join("libnvidia-ml.so.1"));
-    compiler.arg(repository().join("tests/gpu/stand_in/nvml.c"));
+    compiler.arg(repository().join("tests/support/stand_in/nvml.c"));
     assert!(compiler.status().unwrap().success());
     let address = fleet.address();
     let mut command = fleet.command([&["worker", "--coordinator", &address], flags].concat());

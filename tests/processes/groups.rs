@@ -166,7 +166,7 @@ fn more_workers_than_there_is_room_for_are_refused() {
     );
 }
 
-/// Prints the arguments, and the variables from which torchrun takes the defaults of its options. `scripts/ddp.sh` runs the real one.
+/// Prints the arguments, and the variables from which torchrun takes the defaults of its options. `scripts/soak.sh ddp` runs the real one.
 const LAUNCHER: &str = "echo \"node $PET_NODE_RANK of $PET_NNODES with $PL_TRAINER_DEVICES: $*\"\necho \"meets at $PET_MASTER_ADDR:$PET_MASTER_PORT\"\n";
 
 #[test]

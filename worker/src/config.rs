@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::job::{JOB_LABEL, Lifetime};
+use bonfire_launch::ports::PortRange;
 use bonfire_proto::{Token, TokenError};
 use serde::Deserialize;
 
 use crate::gpus::Gpus;
-use crate::machine::ports::PortRange;
 use crate::machine::slurm::SlurmJob;
 use crate::protocol::launch::Launch;
 

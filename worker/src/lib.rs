@@ -10,14 +10,14 @@ mod gpus;
 mod machine;
 pub mod protocol;
 
-pub use agent::{WorkerEnd, WorkerError, install_module, run};
+pub use agent::{
+    WorkerEnd, WorkerError, delete_outputs_of_sweep, hand_over_outputs, run, tidy_folder,
+};
 pub use config::{CheckConfig, ConfigError, ExecutorConfig, Flags, WorkerConfig};
 pub use executor::executor_main;
 pub use gpus::Gpus;
 pub use gpus::check::{CheckReport, GpuReport, ModelReport, SpeedReport, check_gpus};
-pub use machine::disk::remove_all;
 pub use machine::output::{is_container_log, is_journal};
-pub use machine::ports::{PortRange, listen as listen_in_range};
 pub use machine::process::first::run_as_first_process;
 pub use machine::{cores, host_name, may_be_shared};
 

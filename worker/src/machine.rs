@@ -1,13 +1,11 @@
-//! What the agent and the executors ask of this machine: cores, memory, disks, ports, clocks and processes.
+//! What the agent and the executors ask of this machine: cores, memory, disks, clocks and processes.
 
 pub mod address;
 pub mod cgroup;
 pub mod clock;
 pub mod disk;
-pub mod locked_memory;
 pub mod output;
 pub mod pod;
-pub mod ports;
 pub mod process;
 pub mod remedy;
 pub mod slurm;

@@ -7,7 +7,5 @@ pub(crate) mod ends;
 pub mod frames;
 pub mod launch;
 pub(crate) mod leftovers;
-pub mod runtime;
-pub mod secrets;
 pub(crate) mod specs;
 pub(crate) mod spool;

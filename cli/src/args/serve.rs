@@ -123,7 +123,7 @@ pub struct Worker {
     pub address: Option<String>,
     /// Ports for trials on several workers and for servers of deployments, such as 7500-7599, for firewalls [default: any free port]
     #[arg(long, value_name = "FIRST-LAST")]
-    pub ports: Option<bonfire_worker::PortRange>,
+    pub ports: Option<bonfire_launch::ports::PortRange>,
     /// Name of the worker [default: the host name and four digits]
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub name: Option<String>,

@@ -49,7 +49,7 @@ pub enum SweepCommand {
         after_help = "Examples:\n  bonfire sweep edit last --set search.limit.parallel=4 --set resources.priority=10\n  bonfire sweep edit last --set search.parameters.optimizer.lr.max=0.01\n  bonfire sweep edit last --set 'search.start=[{ optimizer.lr: 0.003 }]'"
     )]
     Edit(EditSweep),
-    /// Pause a sweep: save a checkpoint of each running trial and start no new ones
+    /// Pause a sweep: tell its running trials to save and end, and start no new ones
     #[command(after_help = "Example:\n  bonfire sweep pause digits-k2f")]
     Pause(Named),
     /// Resume a paused sweep, or a sweep that ended because too many trials failed

@@ -126,6 +126,9 @@ pub struct Logs {
     /// Keep showing new lines until the trial ends or its sweep is paused
     #[arg(long, short)]
     pub follow: bool,
+    /// Begin with the newest N lines, and not with the first line
+    #[arg(long, value_name = "N")]
+    pub tail: Option<usize>,
 }
 
 #[derive(Clone, Debug, Args)]

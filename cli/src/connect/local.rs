@@ -340,8 +340,16 @@ impl Workers {
         let slots = local.slots.or((count > 1).then_some(slots_each));
         let coordinator = address.parse::<SocketAddr>().ok();
         let loopback = coordinator.map(|at| at.ip()).filter(IpAddr::is_loopback);
+        let folder_of = |number: usize| self.data.join(WORKERS).join(number.to_string());
+        // An earlier command may have had more workers.
+        let further = (count.max(1).into()..)
+            .map(folder_of)
+            .take_while(|folder| folder.exists());
+        for (folder, _lock) in further.filter_map(lock_if_idle) {
+            bonfire_worker::hand_over_outputs(&folder, &folder_of(0));
+        }
         for number in 0..count {
-            let folder = self.data.join(WORKERS).join(number.to_string());
+            let folder = folder_of(number.into());
             let mut config = WorkerConfig::new(vec![address.to_owned()], token.clone(), folder);
             config.address_file = Some(self.data.join(ADDRESS));
             // Without it, trials on several workers would open ports to the network.
@@ -381,17 +389,29 @@ pub async fn worker_failure(workers: &mut Option<Workers>) -> Error {
 
 /// Deletes cached files of local workers that are not running, since the coordinator has the originals. Errors are ignored.
 fn remove_worker_caches(data: &Path) {
-    let folders = std::fs::read_dir(data.join(WORKERS)).into_iter().flatten();
-    for folder in folders.filter_map(Result::ok).map(|entry| entry.path()) {
-        if let Ok(lock) = File::open(folder.join("lock"))
-            && lock.try_lock().is_ok()
-        {
-            // The lock is held until everything is deleted. The lock file stays, because it identifies the worker.
-            for name in ["cache", "spool"] {
-                let _ = bonfire_worker::remove_all(&folder.join(name));
-            }
-        }
+    for (folder, _lock) in idle_folders(&data.join(WORKERS)) {
+        // The lock file stays, because it identifies the worker.
+        let _ = bonfire_launch::files::remove_all(&folder.join("cache"));
+        bonfire_worker::tidy_folder(&folder);
     }
+}
+
+/// Deletes what local workers that are not running still have of a deleted sweep.
+pub fn remove_outputs(data: &Path, sweep: &str) {
+    for (folder, _lock) in idle_folders(&data.join(WORKERS)) {
+        bonfire_worker::delete_outputs_of_sweep(&folder, sweep);
+    }
+}
+
+/// The data folders in `parent` in which no worker runs, each with its lock.
+fn idle_folders(parent: &Path) -> impl Iterator<Item = (PathBuf, File)> + use<> {
+    let folders = std::fs::read_dir(parent).into_iter().flatten().flatten();
+    folders.filter_map(|entry| lock_if_idle(entry.path()))
+}
+
+fn lock_if_idle(folder: PathBuf) -> Option<(PathBuf, File)> {
+    let lock = File::open(folder.join("lock")).ok()?;
+    lock.try_lock().is_ok().then_some((folder, lock))
 }
 
 fn start_failure(error: &StartError) -> Error {

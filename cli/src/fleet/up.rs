@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use bonfire_client::{Error, scratch, text};
+use bonfire_client::{Error, text};
 use bonfire_coordinator::{CoordinatorConfig, WORKER_TOKEN, raise_open_files_limit};
 use bonfire_proto::Token;
 use bonfire_proto::address::{normalize, of_coordinator};
@@ -11,6 +11,7 @@ use bonfire_worker::{Flags, WorkerConfig, WorkerEnd, WorkerError, may_be_shared}
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use super::temporary::TemporaryFolder;
 use crate::args::{Coordinator, Global, Slots, Up, Worker};
 use crate::connect::local::{LocalCoordinator, Workers, worker_failure};
 use crate::connect::signals::Signals;
@@ -219,10 +220,17 @@ pub async fn worker(global: &Global, args: &Worker) -> Outcome {
     let mut has_own_folder = args.config.is_some();
     let is_temporary = args.idle.is_some() && global.data.is_none() && !has_own_folder;
     let temporary = is_temporary
-        .then(|| scratch::create(&std::env::temp_dir()))
-        .transpose()?;
-    if let Some((folder, _)) = &temporary {
-        config.data_dir = folder.path().to_owned();
+        .then(|| TemporaryFolder::open(&std::env::temp_dir()))
+        .transpose();
+    let temporary = temporary.map_err(|e| {
+        Error::failed(format!(
+            "cannot create a folder in {}: {e}",
+            std::env::temp_dir().display()
+        ))
+    })?;
+    if let Some(folder) = &temporary {
+        config.data_dir.clone_from(&folder.path);
+        has_own_folder = true;
     } else if may_be_shared(&config.data_dir) {
         config.data_dir.extend(bonfire_worker::host_name());
         has_own_folder = false;

@@ -66,14 +66,16 @@ pub fn not_kept(document: &SweepDocument) -> Option<String> {
         format!("the best trial, {trial}, has no checkpoint with its value: {why}")
     }));
     let of_best = trials.iter().find(|trial| Some(&trial.trial) == best);
-    if let Some(shown) = of_best.or(trials.first()) {
+    // Without a best trial, as in an array, all are equally important.
+    let count = if best.is_some() { 1 } else { BEST_MAX };
+    for shown in of_best.into_iter().chain(&trials).take(count) {
         let line = |note: &String| format!("{}: {}", shown.trial, text::visible(note));
         lines.extend(shown.not_kept.iter().map(line));
     }
-    if trials.len() > 1 {
-        let others = text::count(trials.len() as u64 - 1, "more trial");
+    if trials.len() > count {
+        let others = text::count((trials.len() - count) as u64, "more trial");
         lines.push(format!(
-            "{others} did not keep all files; bonfire trial show TRIAL names them"
+            "{others} did not store all files; bonfire trial show TRIAL names them"
         ));
     }
     (!lines.is_empty()).then(|| lines.join("\n"))

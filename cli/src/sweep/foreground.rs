@@ -355,7 +355,14 @@ impl Foreground {
 
     /// Handles the first Ctrl-C.
     async fn pause(&mut self, following: &Following<'_>, display: &Display) -> Result<(), Error> {
-        display.note("pausing: running trials are being saved; press Ctrl-C again to stop at once");
+        display
+            .note("pausing: running trials are told to save; press Ctrl-C again to stop at once");
+        for loss in
+            bonfire_client::repair::losses_of_pause(&self.link.fleet, following.followed.sweep)
+                .await
+        {
+            display.note(&loss);
+        }
         match documents::control(
             &self.link.fleet,
             following.followed.sweep,

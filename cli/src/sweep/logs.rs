@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use bonfire_client::documents::{self, LogEntry};
+use bonfire_client::documents;
+use bonfire_client::logs::{LogEntry, LogReader};
 use bonfire_client::{Error, ErrorKind, RECONNECTING, text};
 use bonfire_domain::view::SweepRow;
 use bonfire_proto::client::Fleet;
@@ -27,10 +28,12 @@ pub struct Line {
 pub async fn logs(global: &Global, args: &Logs) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     if args.follow {
-        return follow(link, &args.trial).await;
+        return follow(link, &args.trial, args.tail).await;
     }
-    let lines = documents::logs(&link.fleet, &args.trial, 0).await?;
-    if lines.is_empty() && !is_json() {
+    let lines = LogReader::new(args.tail)
+        .all(&link.fleet, &args.trial)
+        .await?;
+    if lines.is_empty() && !is_json() && args.tail != Some(0) {
         note("the trial has no log output");
         return Ok(Exit::Done);
     }
@@ -50,14 +53,14 @@ fn format_lines(lines: &[LogEntry]) -> String {
 }
 
 /// Shows new lines as they arrive. With JSON, one object per line.
-async fn follow(mut link: Link, selector: &str) -> Outcome {
+async fn follow(mut link: Link, selector: &str, newest: Option<usize>) -> Outcome {
     let trial = documents::trial(&link.fleet, selector).await?.row.trial;
     // Without a running fleet there are no new lines.
     let mut tail = Tail {
         fleet: link.fleet.clone(),
         trial,
         is_live: link.local().is_none(),
-        lines_read: 0,
+        reader: LogReader::new(newest),
     };
     loop {
         let lines = match tail.next().await {
@@ -97,7 +100,7 @@ pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<Line> {
             fleet,
             trial,
             is_live: true,
-            lines_read: 0,
+            reader: LogReader::default(),
         };
         while !sender.is_closed() {
             let lines = match tail.next().await {
@@ -127,8 +130,7 @@ struct Tail {
     trial: String,
     /// Whether there may be more lines.
     is_live: bool,
-    /// Number of lines that were already returned.
-    lines_read: usize,
+    reader: LogReader,
 }
 
 impl Tail {
@@ -138,9 +140,8 @@ impl Tail {
         let mut has_ended = !self.is_live;
         loop {
             let state = documents::trial(&self.fleet, &self.trial).await?.row.state;
-            let lines = documents::logs(&self.fleet, &self.trial, self.lines_read).await?;
+            let lines = self.reader.next(&self.fleet, &self.trial).await?;
             if !lines.is_empty() {
-                self.lines_read += lines.len();
                 return Ok(Some(lines));
             }
             if has_ended {

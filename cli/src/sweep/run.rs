@@ -152,7 +152,7 @@ pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<En
     }
     documents::control(&front.link.fleet, &row.sweep, SweepAction::Resume).await?;
     let sweep = &row.sweep;
-    tell(&Kind::Resumed { sweep }, &format!("{sweep} continues"));
+    tell(&Kind::Resumed { sweep }, &format!("{sweep} is resumed"));
     let interrupt = on_interrupt(row.external);
     front.follow(&row.sweep, row.limit, interrupt).await
 }
@@ -280,13 +280,19 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         commands.push(("export the last checkpoint", export));
     }
     let best = document.best.as_ref().map(|best| &best.trial);
-    if let Some(trial) = best.or(program.map(|only| &only.trial))
+    // Without an objective there is no best trial, so the first task of an array stands for all.
+    if let Some(trial) = best.or(document.trials.first().map(|first| &first.trial))
         && documents::trial(&front.link.fleet, trial)
             .await
             .is_ok_and(|trial| !trial.artifacts.is_empty())
     {
         let list = format!("bonfire trial artifact list {trial}{flags}");
-        commands.push(("list the kept files", list));
+        commands.push(("list the outputs", list));
+        let get = format!(
+            "bonfire trial artifact get {trial} . {}{flags}",
+            trial.replace('/', "-")
+        );
+        commands.push(("get the outputs", get));
     }
     commands.push((
         "export all trials",

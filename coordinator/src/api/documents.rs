@@ -48,7 +48,7 @@ use crate::access::caller::{Submitter, submitter, user};
 use crate::api::context::Context;
 use crate::api::owners::usable_name;
 use crate::app::AppError;
-use crate::tracking::tracker::LogEntry;
+use crate::tracking::tracker::{LogEntry, LogRange};
 use request::{Request, parse, sweep_of_trial};
 use selectors::dataset;
 use why::{Conditions, WaitingReasons, waiting_reasons};
@@ -116,7 +116,7 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
         }
         Request::TrialSystem(text) => system::of_trial(context, text).await,
         Request::SweepSystem(name) => system::of_sweep(context, name).await,
-        Request::TrialLogs { trial, from } => logs(context, &trial, from).await,
+        Request::TrialLogs { trial, range } => logs(context, &trial, range).await,
         Request::SweepCurves {
             name,
             key,
@@ -318,7 +318,7 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
     read.await
 }
 
-async fn logs(context: &Context, text: &str, from: usize) -> Result<Document, DocumentError> {
+async fn logs(context: &Context, text: &str, range: LogRange) -> Result<Document, DocumentError> {
     let text = text.to_owned();
     let read = context.app.read(move |view| {
         select::trial(view.cluster, &text).map(|id| (id, view.cluster.applied().0))
@@ -327,9 +327,9 @@ async fn logs(context: &Context, text: &str, from: usize) -> Result<Document, Do
     let found = pieces::find(context, vec![trial]).await?;
     let json = on_blocking_thread(move || {
         let series = found.into_iter().next().unwrap_or_default();
-        let lines = series.logs().map_err(failed)?;
-        let line = |l: LogEntry| json!({ "attempt": l.attempt.0, "time": view::time_text(l.line.time), "text": l.line.text });
-        let lines: Vec<serde_json::Value> = lines.into_iter().skip(from).map(line).collect();
+        let lines = series.logs(&range).map_err(failed)?;
+        let line = |l: LogEntry| json!({ "attempt": l.attempt.0, "time": view::time_text(l.line.time), "text": l.line.text, "line": l.number });
+        let lines: Vec<serde_json::Value> = lines.into_iter().map(line).collect();
         encode(&lines)
     });
     Ok(Document {

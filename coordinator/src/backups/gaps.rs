@@ -91,6 +91,17 @@ fn names(state: &Replayed, files: &References) -> Result<Vec<String>, StartError
                     format!("checkpoint {}@{}", label(), checkpoint.step)
                 });
             }
+            for set in sweep.outputs(trial.number) {
+                for (name, blob) in &set.files.entries {
+                    check(vec![blob.digest], &|| {
+                        format!("artifact {name} of {}", label())
+                    });
+                }
+                let packed = set.files.blobs().skip(set.files.entries.len());
+                check(packed.map(|blob| blob.digest).collect(), &|| {
+                    format!("artifacts of {}", label())
+                });
+            }
             let artifacts = library.artifacts(sweep.id_of(trial.number));
             for (name, artifact) in artifacts.into_iter().flatten() {
                 check(vec![artifact.blob.digest], &|| {

@@ -146,11 +146,20 @@ impl Janitor {
         self.users.runs.delete_unused_files(age).await;
         if let Some(store) = &self.blobs.store {
             let now_ms = self.clock.milliseconds();
-            match store.clean_up(&self.users, now_ms, age).await {
+            match store
+                .clean_up(&self.users, now_ms, self.age_beyond_outputs())
+                .await
+            {
                 Ok(orphans) => self.condemn(&orphans).await,
                 Err(fault) => store.report(&fault.to_string()),
             }
         }
+    }
+
+    /// The usual age of orphans, and more while a worker uploads outputs. Their attempt may have ended, so the state does not show that.
+    fn age_beyond_outputs(&self) -> Duration {
+        let longest = self.blobs.reservations.longest(std::time::Instant::now());
+        self.orphan_age.saturating_add(longest)
     }
 
     /// The time up to which uploads count as finished, in milliseconds since 1970. A newer file may belong to a model that is being registered.
@@ -183,7 +192,7 @@ impl Janitor {
             return Ok(()); // the coordinator stops
         };
         let blobs = self.blobs.local.clone();
-        let age = age_of_orphans(&cluster, system_time(), self.orphan_age);
+        let age = age_of_orphans(&cluster, system_time(), self.age_beyond_outputs());
         let used = References::read(cluster.clone(), &self.users.runs).await;
         let used = used.map_err(StoreFault::unavailable)?;
         let found =

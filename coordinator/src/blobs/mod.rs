@@ -3,7 +3,9 @@
 pub(crate) mod backup;
 pub(crate) mod janitor;
 pub(crate) mod missing;
+mod packed;
 pub(crate) mod references;
+mod reservations;
 pub(crate) mod store;
 
 use std::sync::Arc;
@@ -25,6 +27,8 @@ pub(crate) struct Blobs {
     pub(crate) local: LocalBlobs,
     pub(crate) store: Option<Store>,
     pub(crate) checks: BlobChecks,
+    pub(crate) reservations: reservations::Reservations,
+    manifests: packed::Manifests,
     /// Has the files of runs, unless there is a `store`.
     runs: Runs,
 }
@@ -35,6 +39,8 @@ impl Blobs {
             local,
             store,
             checks: BlobChecks::default(),
+            reservations: Default::default(),
+            manifests: Default::default(),
             runs,
         }
     }

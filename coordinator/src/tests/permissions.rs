@@ -118,6 +118,7 @@ async fn every_route_has_a_row_and_follows_it() {
                     "/bonfire.v1.Worker/",
                     "/bonfire.v1.Control/Hello",
                     "/v1/blobs/",
+                    "/v1/outputs",
                 ];
                 let is_needed = needed.iter().any(|start| path.starts_with(start));
                 assert_eq!(is_allowed, is_needed, "a worker: {method} {path}");
@@ -137,7 +138,7 @@ async fn every_route_has_a_row_and_follows_it() {
 }
 
 /// All requests with which a submitter can change something. Before you add one, make its handler check the owner, and try that in
-/// `tests/python/test_owners.py`. `~` stands for the path of MLflow's API.
+/// `tests/python/fleet/test_owners.py`. `~` stands for the path of MLflow's API.
 const OPEN_TO_SUBMITTERS: &str = "
     PUT /v1/blobs/: digest
     POST /bonfire.v1.Control/: Submit ControlSweep ControlTrial Fork Change Ask Tell AddDataset AddArtifact DeleteCheckpoint

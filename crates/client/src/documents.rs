@@ -42,14 +42,6 @@ pub struct LastValues {
     pub metrics: BTreeMap<String, Option<f64>>,
 }
 
-/// An entry of `trial logs ID -o json`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct LogEntry {
-    pub attempt: u32,
-    pub time: String,
-    pub text: String,
-}
-
 /// `trial why ID -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WhyDocument {
@@ -298,17 +290,6 @@ pub fn seconds(time: &str) -> Option<f64> {
     view::time_of(time).map(|time| time.0 as f64 / 1e3)
 }
 
-/// The log lines of a trial, without the first `from`.
-pub async fn logs(fleet: &Fleet, trial: &str, from: usize) -> Result<Vec<LogEntry>, Error> {
-    let path = trial_path(&resolve_trial(fleet, trial).await?)?;
-    // Old coordinators do not support this parameter.
-    let query = match from {
-        0 => String::new(),
-        from => format!("?from={from}"),
-    };
-    get(fleet, &format!("{path}/logs{query}")).await
-}
-
 /// # Errors
 /// Not found if there is no such trial. If its sweep has no trials yet, the error says what the sweep waits for.
 pub async fn why(fleet: &Fleet, trial: &str) -> Result<WhyDocument, Error> {
@@ -360,7 +341,7 @@ fn without_best(sweep: &SweepDocument) -> String {
 }
 
 /// Replaces `last` and `best` by the name of the trial.
-async fn resolve_trial(fleet: &Fleet, selector: &str) -> Result<String, Error> {
+pub(crate) async fn resolve_trial(fleet: &Fleet, selector: &str) -> Result<String, Error> {
     if !is_short_name(selector) {
         return Ok(selector.to_owned());
     }

@@ -8,6 +8,7 @@ mod connect;
 pub mod dataset;
 pub mod documents;
 mod error;
+pub mod logs;
 pub mod repair;
 mod report;
 pub mod scratch;

@@ -46,6 +46,37 @@ pub fn describe_loss(one: &UnsavedDocument) -> String {
     }
 }
 
+/// What the running programs of a sweep lose if it is paused. Call it before the pause. Empty if the coordinator does not answer.
+pub async fn losses_of_pause(fleet: &bonfire_proto::client::Fleet, sweep: &str) -> Vec<String> {
+    const SHOWN_MAX: usize = 5;
+    let document = crate::documents::get::<FleetDocument>(fleet, "/v1/fleet").await;
+    let all = document
+        .into_iter()
+        .flat_map(|fleet| fleet.workers)
+        .flat_map(|worker| worker.unsaved);
+    let mut own: Vec<UnsavedDocument> = all
+        .filter(|one| {
+            one.trial
+                .rsplit_once('/')
+                .is_some_and(|(of, _)| of == sweep)
+        })
+        .collect();
+    own.sort_by_key(|one| (one.has_checkpoint, one.trial.clone()));
+    own.dedup_by_key(|one| one.trial.clone());
+    let more = own.len().saturating_sub(SHOWN_MAX);
+    let rest = (more > 0).then(|| {
+        format!(
+            "{} may lose work, too",
+            crate::text::count(more as u64, "more trial")
+        )
+    });
+    own.iter()
+        .take(SHOWN_MAX)
+        .map(describe_loss)
+        .chain(rest)
+        .collect()
+}
+
 /// A warning if the coordinator cannot know what runs on a worker.
 pub fn describe_silence(worker: &WorkerDocument) -> Option<String> {
     let name = &worker.worker;

@@ -289,6 +289,11 @@ pub enum Command {
         eviction: crate::job::Eviction,
         at: WallMs,
     },
+    /// Stores outputs of an attempt, which may have ended long ago.
+    Deliver {
+        delivery: Box<crate::outputs::Delivery>,
+        at: WallMs,
+    },
 }
 
 /// A trial that has the parameters of another one, and a new seed.

@@ -1,7 +1,7 @@
 //! A hold sets a worker or one of its GPUs aside: no trial starts there.
 //!
 //! Holds have three sources. Users close and drain ([`Closure`], in the replicated state), workers report trouble in their heartbeats, and
-//! the leader draws conclusions from failures (`leader/blame.rs`). Placement and all views only see [`Hold`].
+//! the leader draws conclusions from failures (`leader/health/blame.rs`). Placement and all views only see [`Hold`].
 
 use serde::{Deserialize, Serialize};
 

@@ -23,6 +23,7 @@ pub mod limits;
 pub mod metric;
 pub mod order;
 pub mod origin;
+pub mod outputs;
 pub mod pace;
 pub mod password;
 pub mod placement;

@@ -8,12 +8,20 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::fault::Failure;
+use crate::fault::{AttemptEnd, Failure};
 use crate::spec::SearchLimit;
 use crate::view::{SweepDocument, TrialRow};
 
 /// The beginning of the description of an edit in the history of a sweep.
 const EDIT: &str = "changed ";
+
+/// Follows the exit code in the detail of a program's failure.
+pub const FILLED_DISK: &str = "its files have filled the worker's disk";
+
+/// Whether the worker has found that a program has failed on a disk that the program itself has filled.
+pub(crate) fn has_filled_disk(end: &AttemptEnd) -> bool {
+    matches!(end, AttemptEnd::Failed { detail, .. } if detail.contains(FILLED_DISK))
+}
 
 /// Why a trial is in its state, or why a sweep gets no more trials. It is stored and shown as its sentence.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

@@ -4,13 +4,15 @@
 //! wait in its queue. Events are kept until they are acknowledged, and sent again after a reconnect or a timeout.
 
 mod input;
+mod outbox;
 mod unsent;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 pub use input::{ExecutorEvent, SessionAction, SessionConfig, SessionInput};
 pub use unsent::UnsentEvents;
 
+use self::outbox::{Numbered, Outbox};
 use crate::checkpoint::Checkpoint;
 use crate::fault::{AttemptEnd, Failure, failed};
 use crate::id::{AttemptId, Digest, Now, Slot};
@@ -32,12 +34,6 @@ struct SlotState {
     queue: VecDeque<Box<StartOrder>>,
 }
 
-#[derive(Clone, Debug)]
-struct Unacknowledged {
-    event: WorkerEvent,
-    sent: Now,
-}
-
 /// Maximum number of attempts in the queue of a slot. Further ones are ignored, and the leader sends them again.
 const QUEUE_MAX: usize = 4;
 
@@ -46,9 +42,7 @@ const QUEUE_MAX: usize = 4;
 pub struct Session {
     config: SessionConfig,
     slots: Vec<SlotState>,
-    /// By sequence number.
-    outbox: BTreeMap<u64, Unacknowledged>,
-    next_sequence: u64,
+    outbox: Outbox,
     connected: bool,
     leaving: Option<Now>,
     last_heartbeat: Option<Now>,
@@ -59,8 +53,7 @@ impl Session {
         Session {
             config,
             slots: (0..config.slots).map(|_| SlotState::default()).collect(),
-            outbox: BTreeMap::new(),
-            next_sequence: 1,
+            outbox: Outbox::new(Vec::new(), 1),
             connected: false,
             leaving: None,
             last_heartbeat: None,
@@ -74,7 +67,7 @@ impl Session {
                 self.connected = true;
                 self.last_heartbeat = Some(now);
                 let mut actions = vec![SessionAction::Heartbeat(self.status())];
-                actions.extend(self.send_again(now, 0));
+                actions.extend(send(self.outbox.due(now, 0)));
                 actions
             }
             SessionInput::Disconnected => {
@@ -104,20 +97,16 @@ impl Session {
             attempts.extend(slot.running.iter().map(|running| running.id));
             attempts.extend(slot.queue.iter().map(|order| order.id));
         }
-        for unacknowledged in self.outbox.values() {
-            if let WorkerEvent::Ended { id, .. } = unacknowledged.event {
-                attempts.push(id);
+        for event in self.outbox.others() {
+            if let WorkerEvent::Ended { id, .. } = event {
+                attempts.push(*id);
             }
         }
+        let first = self.outbox.events().keys().next().copied();
         WorkerStatus {
             attempts,
             leaving: self.leaving.is_some(),
-            first_unacknowledged: self
-                .outbox
-                .keys()
-                .next()
-                .copied()
-                .unwrap_or(self.next_sequence),
+            first_unacknowledged: first.unwrap_or(self.outbox.next_sequence),
             replaces: self.config.replaces,
             // The agent adds the rest.
             ..WorkerStatus::default()
@@ -126,8 +115,7 @@ impl Session {
 
     /// Uploaded checkpoints that are not acknowledged yet.
     pub fn unacknowledged_checkpoints(&self) -> impl Iterator<Item = (AttemptId, &Checkpoint)> {
-        let events = self.outbox.values().map(|entry| &entry.event);
-        events.filter_map(|event| match event {
+        self.outbox.others().filter_map(|event| match event {
             WorkerEvent::Checkpointed { id, checkpoint } => Some((*id, checkpoint.as_ref())),
             _ => None,
         })
@@ -136,14 +124,29 @@ impl Session {
     /// Replaces the events for checkpoints with a lost blob, because all later events would wait for ever. The attempts count as failed, and
     /// their trials continue from an earlier checkpoint.
     fn fail_attempts_without(&mut self, lost: Digest) {
-        for unacknowledged in self.outbox.values_mut() {
-            if let WorkerEvent::Checkpointed { id, checkpoint } = &unacknowledged.event
+        self.outbox.change_others(|event| {
+            if let WorkerEvent::Checkpointed { id, checkpoint } = event
                 && checkpoint.blobs().any(|blob| blob.digest == lost)
             {
-                let end = failed(Failure::Io, "its checkpoint is lost");
-                unacknowledged.event = ended(*id, end);
+                *event = ended(*id, failed(Failure::Io, "its checkpoint is lost"));
             }
-        }
+        });
+    }
+
+    /// The number of an unacknowledged event of an attempt, if there is any. With the last result as `known`, most calls need no search.
+    pub fn unacknowledged_of(&self, id: AttemptId, known: Option<u64>) -> Option<u64> {
+        let events = self.outbox.events();
+        let last = || {
+            Some(
+                *events
+                    .iter()
+                    .rfind(|(_, event)| event.attempt() == Some(id))?
+                    .0,
+            )
+        };
+        known
+            .filter(|sequence| events.contains_key(sequence))
+            .or_else(last)
     }
 
     fn handle_order(&mut self, now: Now, order: Order) -> Vec<SessionAction> {
@@ -152,8 +155,8 @@ impl Session {
             Order::Stop { id, save } => self.stop(now, id, save),
             Order::StopAfterFailure { id } => self.stop(now, id, false),
             Order::Acknowledge { sequence } => {
-                self.outbox.remove(&sequence);
-                vec![]
+                self.outbox.acknowledge(sequence);
+                self.send_waiting(now)
             }
             Order::UploadAgain { id, chunks } => vec![SessionAction::UploadAgain { id, chunks }],
             Order::Leave if self.leaving.is_some() && self.is_idle() => vec![SessionAction::Exit],
@@ -346,7 +349,7 @@ impl Session {
             }
         }
         if self.connected {
-            actions.extend(self.send_again(now, self.config.resend_ms));
+            actions.extend(send(self.outbox.due(now, self.config.resend_ms)));
             let due = self
                 .last_heartbeat
                 .is_none_or(|last| now.since(last) >= self.config.heartbeat_ms);
@@ -361,39 +364,25 @@ impl Session {
     /// Whether nothing runs, waits or needs an acknowledgement.
     pub fn is_idle(&self) -> bool {
         let is_free = |s: &SlotState| s.running.is_none() && s.queue.is_empty();
-        self.outbox.is_empty() && self.slots.iter().all(is_free)
+        self.outbox.events().is_empty() && self.slots.iter().all(is_free)
     }
 
     /// Numbers an event, and sends it now or after the next connection.
     fn report(&mut self, now: Now, event: WorkerEvent) -> Vec<SessionAction> {
-        let sequence = self.next_sequence;
-        self.next_sequence += 1;
-        let unacknowledged = Unacknowledged {
-            event: event.clone(),
-            sent: now,
-        };
-        self.outbox.insert(sequence, unacknowledged);
-        if self.connected {
-            vec![SessionAction::Send(vec![(sequence, event)])]
-        } else {
-            vec![]
-        }
+        self.outbox.add(event);
+        self.send_waiting(now)
     }
 
-    fn send_again(&mut self, now: Now, older_than_ms: u64) -> Vec<SessionAction> {
-        let mut overdue = Vec::new();
-        for (sequence, unacknowledged) in &mut self.outbox {
-            if now.since(unacknowledged.sent) >= older_than_ms {
-                unacknowledged.sent = now;
-                overdue.push((*sequence, unacknowledged.event.clone()));
-            }
-        }
-        if overdue.is_empty() {
-            vec![]
-        } else {
-            vec![SessionAction::Send(overdue)]
+    fn send_waiting(&mut self, now: Now) -> Vec<SessionAction> {
+        match self.connected {
+            true => send(self.outbox.release(now)),
+            false => vec![],
         }
     }
+}
+
+fn send(events: Vec<Numbered>) -> Vec<SessionAction> {
+    Vec::from_iter((!events.is_empty()).then_some(SessionAction::Send(events)))
 }
 
 fn ended(id: AttemptId, end: AttemptEnd) -> WorkerEvent {
@@ -425,7 +414,7 @@ mod tests {
         session.report(Now(0), WorkerEvent::Checkpointed { id, checkpoint });
         session.report(Now(0), ended(id, AttemptEnd::Reached));
         session.step(Now(0), SessionInput::BlobLost { digest });
-        let events: Vec<WorkerEvent> = session.outbox.into_values().map(|e| e.event).collect();
+        let events: Vec<WorkerEvent> = session.outbox.events().values().cloned().collect();
         let failure = failed(Failure::Io, "its checkpoint is lost");
         let expected = [ended(id, failure), ended(id, AttemptEnd::Reached)];
         assert_eq!(events, expected);

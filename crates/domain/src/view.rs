@@ -34,7 +34,7 @@ use crate::origin::Origin;
 use crate::spec::{Objective, TrialValue};
 
 pub use crate::spec::{parameters_json, value_from_json, value_json};
-pub use artifacts::ArtifactDocument;
+pub use artifacts::{ArtifactDocument, artifacts_of};
 pub use attempts::AttemptDocument;
 pub use confirmation::{CandidateDocument, ConfirmationDocument};
 pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
@@ -461,6 +461,6 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         dataset: sweep.dataset.map(|d| d.hex()),
         files: archive.map(|archive| archive.digest.hex()),
         image: program.and_then(|program| program.image_digest.clone()),
-        artifacts: artifacts::of_trial(cluster, id),
+        artifacts: artifacts_of(cluster, id, &BTreeMap::new()),
     })
 }

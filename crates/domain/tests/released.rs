@@ -3,12 +3,13 @@
 
 use bonfire_domain::checkpoint::CheckpointManifest;
 use bonfire_domain::cluster::{ONLY_FOR_THE_BEST, SnapshotError, Sweep, SweepState, TrialState};
-use bonfire_domain::{Cluster, Digest};
+use bonfire_domain::{Attempt, Cluster, Digest, WallMs, WorkerId};
 
 const FORMAT_6: &[u8] = include_bytes!("../../../tests/released/snapshot-6.bin");
 const FORMAT_7: &[u8] = include_bytes!("../../../tests/released/snapshot-7.bin");
 const FORMAT_8: &[u8] = include_bytes!("../../../tests/released/snapshot-8.bin");
 const FORMAT_9: &[u8] = include_bytes!("../../../tests/released/snapshot-9.bin");
+const ALL_SECTIONS: &[u8] = include_bytes!("../../../tests/released/snapshot-9-all.bin");
 
 fn sweep<'a>(cluster: &'a Cluster, name: &str) -> &'a Sweep {
     cluster.sweep(cluster.sweep_named(name).unwrap()).unwrap()
@@ -75,10 +76,50 @@ fn the_sections_of_format_9_have_their_values() {
     assert_eq!(files(0)["out/114.txt"].blob.digest, Digest::of(b"1\n"));
 }
 
+/// Two trials have had two GPUs for half an hour each. The third one runs, and the clock has jumped by 8 s since its start.
+#[test]
+fn all_13_sections_have_their_values() {
+    let cluster = Cluster::decode(ALL_SECTIONS).unwrap();
+    assert_eq!(bonfire_domain::invariant::check_all(&cluster), Ok(()));
+    assert_eq!(cluster.restore_mark().0, 0x1234);
+
+    let sweep = sweep(&cluster, "sections");
+    let running = sweep.trial(2).unwrap();
+    let start = running.limit_start().unwrap();
+    assert_eq!(start.0 - running.history[0].started.0, 8_000);
+    assert!(sweep.not_kept(1)[0].ends_with("model.pt"));
+    assert_eq!(sweep.warnings()[0].topic, "bar-value");
+    assert_eq!(sweep.warnings()[0].trials, [0, 1, 2]);
+    assert_eq!(
+        [0, 1].map(|n| sweep.has_dropped_checkpoints(n)),
+        [false, true]
+    );
+    assert!(cluster.acts(sweep.id).iter().all(|act| act.by == "team-b"));
+    assert_eq!(sweep.owner(), Some("team-a"));
+    let note = sweep.attempt_note(2, Attempt(1)).unwrap();
+    assert_eq!(note.gpus[1].device, "cuda:2");
+    assert_eq!(note.excuse.as_deref(), Some("its GPU has failed"));
+
+    let worker = cluster.worker(WorkerId(0xfeed)).unwrap();
+    assert_eq!(Vec::from_iter(worker.postponed.keys()), [&16]);
+    let slots = worker.scattered.values().flatten().map(|slot| slot.0);
+    assert_eq!(Vec::from_iter(slots), [0, 1, 2, 3, 8, 9, 10, 11]);
+    assert_eq!(cluster.closures().last().unwrap().reason, "a new fan");
+    let used = cluster.gpus_by_user(WallMs(start.0 + 3_600_000))[&Some("team-a".to_owned())];
+    assert_eq!((used.now, used.hours), (2.0, 4.0));
+
+    assert_eq!(cluster.library().owner("owned"), Some("team-a"));
+    assert_eq!(
+        cluster.library().updated("owned"),
+        Some(WallMs(1_798_695_352_012))
+    );
+}
+
 /// Postcard stores no names, so this fails if a stored type gains, loses or moves a field.
 #[test]
 fn snapshots_are_encoded_to_the_released_bytes() {
     let again = |bytes| Cluster::decode(bytes).unwrap().encode();
+    assert!(again(ALL_SECTIONS) == ALL_SECTIONS);
     assert!(again(FORMAT_9) == FORMAT_9);
     assert!(again(FORMAT_8) == FORMAT_8);
     assert!(again(FORMAT_7) == FORMAT_7);
@@ -94,6 +135,10 @@ fn unknown_data_at_the_end_of_a_snapshot_is_refused() {
     assert_eq!(Cluster::decode(&with_sections(&[1, 1, 1, 0])), released);
     let unknown = Cluster::decode(&with_sections(&[1, 77, 1, 0]));
     assert_eq!(unknown, Err(SnapshotError::Section { tag: 77 }));
+    // The section with names, in CBOR: `{}` and `{"new": 1}`.
+    assert_eq!(Cluster::decode(&with_sections(&[1, 23, 1, 0xa0])), released);
+    let unknown = Cluster::decode(&with_sections(b"\x01\x17\x06\xa1\x63new\x01"));
+    assert!(matches!(unknown, Err(SnapshotError::Field { .. })));
     assert!(Cluster::decode(&[FORMAT_8, &[0, 0]].concat()).is_err());
 }
 

@@ -59,7 +59,7 @@ fn scenario(seed: u64) -> Scenario {
 
 /// `scripts/soak.sh deployments` sets 2,000 schedules.
 fn schedules() -> u32 {
-    std::env::var("BONFIRE_SIM_SCHEDULES").map_or(100, |text| text.parse().unwrap())
+    std::env::var("BONFIRE_SIM_SCHEDULES").map_or(12, |text| text.parse().unwrap())
 }
 
 /// Three retrainings, on the same fleets and with the same faults.

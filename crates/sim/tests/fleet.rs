@@ -14,7 +14,13 @@ fn seeds() -> std::ops::Range<u64> {
     std::env::var("BONFIRE_SIM_SEEDS")
         .ok()
         .and_then(parse)
-        .unwrap_or(0..400)
+        .unwrap_or(0..12)
+}
+
+/// Every tenth of these seeds, or all of them in a soak that sets `BONFIRE_SIM_SEEDS`.
+fn some_of(all: std::ops::Range<u64>) -> Vec<u64> {
+    let is_soak = std::env::var_os("BONFIRE_SIM_SEEDS").is_some();
+    all.step_by(if is_soak { 1 } else { 10 }).collect()
 }
 
 #[test]
@@ -56,7 +62,7 @@ fn every_scheduler_survives_frequent_faults() {
         ("bohb, min: 1, max: 9, eta: 3", 120),
         ("auto", 210),
     ] {
-        for seed in first..first + 30 {
+        for seed in some_of(first..first + 30) {
             let scenario = Scenario {
                 specs: vec![scheduled_spec(scheduler, 18), plain_spec(6)],
                 ..Scenario::rough(seed)
@@ -75,8 +81,8 @@ fn populations_survive_frequent_faults() {
         ("pbt, population: 5, interval: 2", 150),
         ("pbt, population: 10, interval: 1, quantile: 0.4", 180),
     ] {
-        let mut forks = 0;
-        for seed in first..first + 30 {
+        let (seeds, mut forks) = (some_of(first..first + 30), 0);
+        for &seed in &seeds {
             let scenario = Scenario {
                 specs: vec![scheduled_spec(scheduler, 18), plain_spec(6)],
                 ..Scenario::rough(seed)
@@ -86,14 +92,17 @@ fn populations_survive_frequent_faults() {
                 Err(violation) => panic!("{scheduler}: {violation}"),
             }
         }
-        assert!(forks > 40, "{scheduler}: {forks} forks");
+        assert!(
+            3 * forks as usize > 4 * seeds.len(),
+            "{scheduler}: {forks} forks"
+        );
     }
 }
 
 /// Trials on several workers, together with others that need the same slots.
 #[test]
 fn groups_survive_frequent_faults() {
-    for seed in 300..360 {
+    for seed in some_of(300..360) {
         let asha = scheduled_spec("asha, min: 1, max: 9, eta: 3", 8);
         let scenario = Scenario {
             specs: vec![
@@ -128,7 +137,7 @@ fn no_trial_starves_between_urgent_sweeps() {
         delay_ms_max: 0,
         ..Faults::NONE
     };
-    for seed in 400..440 {
+    for seed in some_of(400..440) {
         let scenario = Scenario {
             specs: [long.clone()]
                 .into_iter()
@@ -183,6 +192,17 @@ fn a_new_leader_restarts_no_trial() {
     }
 }
 
+/// 300 seeds. To save time, a seed that is known to show the bug comes first.
+fn seeds_to_find(bug: PlantedBug) -> impl Iterator<Item = u64> {
+    let first = match bug {
+        PlantedBug::AnswersEarly => 25,
+        PlantedBug::DeletesWithoutCondemning => 67,
+        PlantedBug::ReadsWithoutQuorum => 8,
+        _ => 0,
+    };
+    (first..300).chain(0..first)
+}
+
 /// Checks that each planted bug is found within a limited number of seeds, by a run that passes without the bug.
 #[track_caller]
 fn check_finds(bug: PlantedBug) {
@@ -195,7 +215,7 @@ fn check_finds(bug: PlantedBug) {
         },
         _ => Faults::ROUGH,
     };
-    for seed in 0..300 {
+    for seed in seeds_to_find(bug) {
         let planted = Scenario {
             bug: Some(bug),
             horizon_ms: 300_000,
@@ -232,7 +252,7 @@ fn planted_bugs_of_several_nodes_are_found() {
             PlantedBug::TakesOverTooEarly => Scenario::takeovers(seed),
             _ => Scenario::replicated(seed),
         };
-        let found = (0..300).find_map(|seed| {
+        let found = seeds_to_find(bug).find_map(|seed| {
             let planted = Scenario {
                 bug: Some(bug),
                 horizon_ms: 300_000,

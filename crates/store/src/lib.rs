@@ -15,4 +15,4 @@ pub use blobs::{BlobWriter, Check, LocalBlobs, blob_of, remove};
 pub use error::StoreError;
 pub use journal::Journal;
 pub use segment::{SegmentReader, TrialReports};
-pub use space::free_bytes;
+pub use space::{disk_bytes, free_bytes};

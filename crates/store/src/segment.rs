@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bonfire_domain::metric::{LogLine, Point, ReportBatch};
 use bonfire_domain::{Attempt, TrialId};
@@ -136,6 +136,18 @@ pub struct SegmentReader {
     path: PathBuf,
     /// In ascending order of trials.
     index: Arc<[Entry]>,
+    /// The results of [`SegmentReader::log_lines`].
+    log_lines: Arc<Mutex<BTreeMap<TrialId, LineCounts>>>,
+}
+
+/// The number of log lines of each attempt.
+pub type LineCounts = Vec<(Attempt, usize)>;
+
+pub fn count_lines(reports: &TrialReports) -> LineCounts {
+    reports
+        .iter()
+        .map(|(attempt, of)| (*attempt, of.logs.len()))
+        .collect()
 }
 
 impl SegmentReader {
@@ -178,12 +190,29 @@ impl SegmentReader {
         Ok(SegmentReader {
             path: path.to_path_buf(),
             index: index.into(),
+            log_lines: Arc::default(),
         })
     }
 
     /// The trials in the segment, ascending.
     pub fn entries(&self) -> &[Entry] {
         &self.index
+    }
+
+    /// Reads the file only at the first call for a trial.
+    ///
+    /// # Errors
+    /// Those of [`SegmentReader::trial`].
+    pub fn log_lines(&self, trial: TrialId) -> Result<LineCounts, StoreError> {
+        let mut known = self
+            .log_lines
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(counts) = known.get(&trial) {
+            return Ok(counts.clone());
+        }
+        let counts = count_lines(&self.trial(trial)?.unwrap_or_default());
+        Ok(known.entry(trial).or_insert(counts).clone())
     }
 
     /// The reports of a trial, if it is in this segment.

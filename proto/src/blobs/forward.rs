@@ -56,6 +56,43 @@ impl HttpClient {
         Ok((status, body.freeze()))
     }
 
+    /// Sends JSON, and reads the JSON of the response.
+    ///
+    /// # Errors
+    /// The coordinator does not respond, or refuses. A conflict is not temporary, since the same request would meet it again.
+    pub async fn post<T: serde::de::DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl serde::Serialize,
+    ) -> Result<T, ClientError> {
+        let invalid = |error: serde_json::Error| ClientError::InvalidRequest(error.to_string());
+        let mut request = Request::new(Full::<Bytes>::from(
+            serde_json::to_vec(body).map_err(invalid)?,
+        ));
+        *request.method_mut() = Method::POST;
+        let json = http::HeaderValue::from_static("application/json");
+        request
+            .headers_mut()
+            .insert(http::header::CONTENT_TYPE, json);
+        let response = self.forward(request, path).await?;
+        let (status, mut body) = (response.status(), BytesMut::new());
+        self.read(response, &mut body, u64::MAX).await?;
+        if status.is_success() {
+            return serde_json::from_slice(&body).map_err(invalid);
+        }
+        let error = serde_json::from_slice::<crate::bodies::ErrorBody>(&body);
+        let reason = error.ok().and_then(|body| body.error);
+        let reason = reason.unwrap_or_else(|| String::from_utf8_lossy(&body).trim().to_owned());
+        Err(match status {
+            // A route that the coordinator does not know is forbidden for named tokens.
+            StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => ClientError::NotFound(reason),
+            _ => ClientError::Failed {
+                reason,
+                retry: status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS,
+            },
+        })
+    }
+
     /// Like [`HttpClient::forward`], but repeats the request while it is refused because the coordinator's store is away.
     ///
     /// # Errors

@@ -36,6 +36,8 @@ use crate::pb;
 pub const MESSAGE_BYTES_MAX: usize = MANIFEST_BYTES_MAX + (2 << 20);
 /// Maximum size of a JSON document.
 pub const DOCUMENT_BYTES_MAX: usize = 256 << 20;
+/// The most lines in a response to `logs?after=`. So many of the longest lines still fit into a document.
+pub const LOG_PAGE_LINES: usize = 50_000;
 /// Maximum size of a canonical spec.
 pub const SPEC_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a manifest. A dataset with 65,536 columns needs about 20 MiB.

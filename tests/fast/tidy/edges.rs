@@ -14,6 +14,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("bonfire-consensus", &[]),
     ("bonfire-pinning", &[]),
+    ("bonfire-launch", &["bonfire-domain"]),
     ("bonfire-web", &["bonfire-domain"]),
     (
         "bonfire-proto",
@@ -51,6 +52,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "bonfire-data",
             "bonfire-collective",
             "bonfire-engine",
+            "bonfire-launch",
         ],
     ),
     // A client starts no coordinator and no worker, and needs no tensors.
@@ -85,7 +87,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "bonfire-web",
             "bonfire-data",
             "bonfire-engine",
-            "bonfire-worker",
+            "bonfire-launch",
         ],
     ),
     (
@@ -104,6 +106,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "bonfire-sim",
             "bonfire-engine",
             "bonfire-web",
+            "bonfire-launch",
         ],
     ),
     ("custom-model", &["bonfire"]),

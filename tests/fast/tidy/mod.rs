@@ -7,6 +7,7 @@ mod invariants;
 mod keys;
 mod links;
 mod manifests;
+mod python;
 mod reference;
 mod test_files;
 mod text;

@@ -121,12 +121,19 @@ fn written_files_become_artifacts() {
             .status();
         assert!(status.unwrap().success());
         let mut log = log_of(&fleet, "last");
-        log.retain(|line| line.starts_with("not kept"));
+        log.retain(|line| line.starts_with("not "));
         (artifacts(&fleet), log)
     };
     let (kept, notes) = run("");
     assert_eq!(kept, ["changed.txt", "huge.pt", "runs/last.pt"]);
-    assert_eq!(notes, ["not kept (contains a secret): settings"]);
+    let [note] = &notes[..] else {
+        panic!("{notes:?}")
+    };
+    assert!(
+        note.starts_with("not stored (contains a secret), but left in ")
+            && note.ends_with(": settings"),
+        "{note}"
+    );
     fleet
         .run(["trial", "artifact", "get", "last", "runs/last.pt"])
         .exits(0);

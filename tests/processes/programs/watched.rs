@@ -50,7 +50,7 @@ fn all_trials_record_what_they_use() {
     let fleet = Fleet::start(0, 1);
     let mut compiler = Command::new("cc");
     compiler.args(["-std=gnu2x", "-shared", "-fPIC", "-I"]);
-    compiler.arg(repository().join("tests/gpu/stand_in"));
+    compiler.arg(repository().join("tests/support/stand_in"));
     compiler
         .arg(spec_file(fleet.dir.path(), "load.c", LOAD))
         .arg("-o");

@@ -6,13 +6,13 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::WorkerId;
+use bonfire_launch::python::install_module;
 
 use super::blobs::cache::Cache;
 use super::error::WorkerError;
-use super::python::install_module;
+use super::outputs::tidy_folder;
 use super::unsent::{Unsent, UnsentFile};
 use crate::config::WorkerConfig;
-use crate::machine::disk::remove_all;
 use crate::protocol::leftovers::kill_leftovers;
 
 /// Name of the lock file in a data folder. It contains the id of the worker that uses the folder.
@@ -50,11 +50,11 @@ impl DataFolder {
         })
     }
 
-    /// Returns what an earlier worker has left to send. If there is nothing, deletes the temporary files of its attempts.
+    /// Returns what an earlier worker has left to send. If there is nothing, sets the outputs of its attempts aside.
     pub fn unsent_or_clear(&self) -> Result<Option<Unsent>, WorkerError> {
         let unsent = self.unsent_file.read();
         if unsent.is_none() {
-            clear_spool(&self.spool);
+            tidy_folder(&self.path);
             make_private(&self.path)?;
         }
         Ok(unsent)
@@ -100,15 +100,6 @@ fn replace_owner(lock_file: &mut File, worker: WorkerId) -> io::Result<Option<Wo
     lock_file.seek(SeekFrom::Start(0))?;
     write!(lock_file, "{}", worker.0)?;
     Ok(previous.map(WorkerId))
-}
-
-fn clear_spool(path: &Path) {
-    if let Err(error) = remove_all(path)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        // For example, a program has started a container, whose files belong to another user.
-        tracing::warn!(path = %path.display(), %error, "cannot delete all files of earlier trials: delete them yourself");
-    }
 }
 
 /// Closes the folders with users' files to other accounts. If the data folder existed before, it may have other uses, and stays as it is.

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::order::{Trouble, TroubleKind};
+use bonfire_launch::container::runtime::Engine;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -23,7 +24,6 @@ use super::error::WorkerError;
 use crate::config::WorkerConfig;
 use crate::gpus::{Found, GpuMonitor};
 use crate::machine;
-use crate::protocol::runtime::Engine;
 
 /// Time between two readings of a GPU whose memory is being released.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(250);

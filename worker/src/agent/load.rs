@@ -22,16 +22,17 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Activity, SlotInfo, StartOrder};
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{AttemptId, Digest, Slot, WorkerId};
+use bonfire_launch::ports::PortRange;
 use tokio::sync::{mpsc, oneshot};
 
 use super::blobs::cache::Pin;
 use super::blobs::fetcher::{BlobFetcher, FetchError};
 use super::blobs::on_cache;
 use super::blobs::server::BlobServer;
+use super::outputs::{Outputs, TrialFolder};
 use super::proxy::Proxy;
 use crate::gpus::Gpu;
 use crate::machine::address::AddressFinder;
-use crate::machine::ports::PortRange;
 use crate::protocol::ends::damaged_dataset;
 use crate::protocol::frames::{Begin, LocalBlob, LocalCheckpoint, PrepareOrder};
 use data_files::SharedFiles;
@@ -39,7 +40,6 @@ use folder::FolderLocks;
 use prepare::PreparedData;
 
 pub use data_files::DataFiles;
-pub use folder::TrialFolder;
 pub use progress::{LoadProgress, Stage};
 
 /// Requests of the loader to the agent.
@@ -71,6 +71,7 @@ pub enum LoaderRequest {
 /// What attempts need to know about this worker and its machine.
 #[derive(Clone)]
 pub struct Host {
+    pub outputs: Outputs,
     /// The folder for temporary files of attempts.
     pub spool: PathBuf,
     pub slots: Arc<[SlotInfo]>,
@@ -184,9 +185,13 @@ impl Loader {
             program.blobs = Some(blob_server.insert(self.start_blob_server()?).socket.clone());
         }
         let mut folder = None;
-        if let Some(program) = &mut program {
-            let taken = folder.insert(self.take_folder(&order).await);
-            program.trial_dir.clone_from(&taken.path);
+        if let Some((local, program)) = program.as_mut().zip(spec.program.as_ref()) {
+            let taken = self.take_folder(&order, program).await;
+            let taken = taken
+                .map_err(|e| failed(Failure::Io, format!("cannot create the folders: {e}")))?;
+            local
+                .trial_dir
+                .clone_from(&folder.insert(taken).folder.trial);
         }
         let spool = self.spool_of(&order);
         let member = self.member_info(&order).await;

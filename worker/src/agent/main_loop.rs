@@ -27,6 +27,7 @@ use super::health::{self, Health};
 use super::link::event_queue::EventQueue;
 use super::link::{Link, LinkEvent, SharedReports};
 use super::load::LoaderRequest;
+use super::outputs::Outputs;
 use super::slot::SlotEvents;
 use super::supervisor::{SlotSupervisors, TaskResult};
 use super::unsent::{Unsent, UnsentFile};
@@ -53,7 +54,7 @@ pub async fn run(
     shutdown: CancellationToken,
 ) -> Result<WorkerEnd, WorkerError> {
     let mut folder = DataFolder::open(&config)?;
-    machine::locked_memory::allow_all();
+    bonfire_launch::locked_memory::allow_all();
     let kernels = config.data_dir.join("kernels");
     // A worker's slots never change. So for GPUs that come later, it leaves and joins as a new one, under the same name.
     loop {
@@ -83,10 +84,12 @@ pub async fn run(
         let has_unsent = agent.write_unsent().await;
         if has_unsent {
             tracing::warn!(folder = %config.data_dir.display(), "results that could not be sent are kept; start a worker in this folder to send them");
-            agent.supervisors.leave_folders();
         }
         let joins_again =
             agent.joins_again && end.is_ok() && !has_unsent && !shutdown.is_cancelled();
+        if matches!(end, Ok(WorkerEnd::Drained)) && agent.is_connected && !joins_again {
+            agent.outputs.finish(config.drain_max).await;
+        }
         agent.shut_down().await;
         if !joins_again {
             return end;
@@ -125,6 +128,8 @@ struct Agent {
     troubles: Vec<Trouble>,
     _report_task: AbortOnDropHandle<()>,
     _cleanup_task: AbortOnDropHandle<()>,
+    _keeper_task: AbortOnDropHandle<()>,
+    outputs: Outputs,
     is_connected: bool,
     was_connected: bool,
     must_exit: bool,
@@ -143,7 +148,7 @@ impl Agent {
         // Set when the worker is shutting down.
         let mut drain_deadline: Option<tokio::time::Instant> = None;
         loop {
-            let is_busy = !self.session.is_idle();
+            let is_busy = !self.session.is_idle() || self.outputs.is_busy();
             let departure = self
                 .lifetime
                 .check(self.clock.now(), self.is_connected, is_busy);
@@ -174,6 +179,11 @@ impl Agent {
                 () = tokio::time::sleep_until(deadline), if drain_deadline.is_some() => {
                     return Ok(WorkerEnd::DrainTimeout);
                 }
+                // Before the channels, which a busy program may never leave empty: the tick sends the heartbeats.
+                _ = tick.tick() => {
+                    self.report_troubles();
+                    self.step(SessionInput::Tick);
+                }
                 Some(event) = self.link.events.recv() => self.handle_link_event(event)?,
                 Some(events) = inputs.slot_events.recv(), if takes_reports => {
                     self.handle_slot_events(events);
@@ -194,10 +204,6 @@ impl Agent {
                 }
                 Ok(()) = self.disk_error.changed() => self.step(SessionInput::Changed),
                 () = self.reports.wait_stored() => {}
-                _ = tick.tick() => {
-                    self.report_troubles();
-                    self.step(SessionInput::Tick);
-                }
             }
             // Whoever has told the worker to stop may kill it before it gives up on the coordinator.
             let is_cut_off = drain_deadline.is_some() && !self.is_connected;
@@ -273,7 +279,7 @@ impl Agent {
                     if let Order::Stop { id, save: false } = order
                         && self.adopted.remove(&id)
                     {
-                        tracing::warn!(trial = ?id.trial, "the results that an earlier worker has left are not used: the trial was stopped, or given to another worker");
+                        tracing::warn!(trial = ?id.trial, "the results that an earlier worker has left do not count: the trial was stopped, or given to another worker; the files of a program are stored all the same");
                     }
                     self.step(SessionInput::Order(order));
                 }
@@ -373,6 +379,7 @@ impl Agent {
     /// Sends metrics and log lines, and the events that do not have to wait for them.
     fn flush(&mut self) {
         self.reports.flush();
+        self.supervisors.note_acknowledged(&self.session);
         let job_time = self.lifetime.job_time(self.clock.now());
         self.link.set_status(WorkerStatus {
             job_time,

@@ -5,19 +5,19 @@ mod error;
 mod folder;
 mod greeting;
 mod health;
-mod keep;
 mod link;
 mod load;
 mod main_loop;
+mod outputs;
 mod proxy;
-mod python;
 mod slot;
+mod stacks;
 mod supervisor;
 mod unsent;
 
 pub use self::error::{WorkerEnd, WorkerError};
 pub use self::main_loop::run;
-pub use self::python::install_module;
+pub use self::outputs::{delete_outputs_of_sweep, hand_over_outputs, tidy_folder};
 pub use self::slot::{
     Limits, SlotConfig, SlotEvent, SlotEvents, SlotOrder, Spawner, Usage, run_slot,
 };

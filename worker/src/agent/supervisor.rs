@@ -27,14 +27,18 @@ pub(super) use self::unsent::UnsentAttempt;
 use super::blobs::cache::Pin;
 use super::blobs::fetcher::FetchError;
 use super::health::Health;
-use super::keep::{FilesToKeep, KeptFiles, LargeFiles};
 use super::link::SharedReports;
 use super::load::{Loaded, Loader, LoaderRequest, Stage};
+use super::outputs::{Outputs, Report};
 use super::slot::SlotOrder;
 use crate::protocol::frames::{Begin, ExecutorOrder};
 use crate::protocol::specs::SpecCache;
 
 /// The result of a background task.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "an attempt has only a few results"
+)]
 pub(super) enum TaskResult {
     Loaded {
         slot: Slot,
@@ -54,7 +58,7 @@ pub(super) enum TaskResult {
     Kept {
         slot: Slot,
         id: AttemptId,
-        kept: KeptFiles,
+        kept: Report,
     },
     /// The machine was looked at after this attempt had failed.
     Diagnosed { slot: Slot, id: AttemptId },
@@ -65,6 +69,7 @@ pub(super) enum TaskResult {
 /// All slots of this worker.
 pub(super) struct SlotSupervisors {
     supervisors: Vec<SlotSupervisor>,
+    outputs: Outputs,
     loader: Loader,
     reports: SharedReports,
     results: mpsc::Sender<TaskResult>,
@@ -107,6 +112,7 @@ impl SlotSupervisors {
         };
         SlotSupervisors {
             supervisors: orders.into_iter().map(supervisor).collect(),
+            outputs: loader.outputs(),
             loader,
             reports,
             results,
@@ -146,19 +152,6 @@ impl SlotSupervisors {
         attempt.limits = limits(&spec);
         attempt.retention = QueueRetention::new(&spec, &order);
         attempt.devices = self.loader.gpus_of(&order, &spec);
-        attempt.keep = spec.program.as_ref().map(|program| FilesToKeep {
-            spool: self.loader.spool_of(&order),
-            patterns: program.keep.clone(),
-            large: LargeFiles::new(spec.objective.goal, order.large_files_from),
-            prefix: match id.attempt.member() {
-                0 => String::new(),
-                member => format!("member-{member}/"),
-            },
-            secrets: program.secrets.clone(),
-            stored_steps: Vec::new(),
-            has_failed: false,
-            is_discarded: false,
-        });
         let has_checkpoint_files = order
             .from
             .as_ref()
@@ -310,6 +303,8 @@ impl SlotSupervisors {
                 match result {
                     Ok(loaded) => {
                         attempt.blob_server = loaded.blob_server;
+                        // From now on, the attempt's folder may have outputs.
+                        attempt.spool.take_if(|_| loaded.folder.is_some());
                         attempt.folder = loaded.folder;
                         attempt.data_files = loaded.data_files;
                         return self.send_begin(slot, loaded.begin, loaded.pins);

@@ -53,7 +53,7 @@ impl UnsentFile {
         if unsent.is_none() {
             tracing::warn!(
                 "an earlier worker in this folder has left results, but it had another token, path or version; \
-                 they are deleted, and its trials continue from their last stored checkpoints"
+                 its trials continue from their last stored checkpoints, and the files of its programs are kept"
             );
         }
         unsent

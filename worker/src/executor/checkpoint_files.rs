@@ -14,9 +14,9 @@ use bonfire_domain::checkpoint::{
 };
 use bonfire_domain::dataset::BlobRef;
 use bonfire_engine::{SavedPart, Sink, Snapshot};
+use bonfire_launch::files::blob_of;
 use bonfire_proto::wire::CHUNKS_MAX;
 
-use crate::machine::disk::blob_of;
 use crate::protocol::frames::LocalCheckpoint;
 
 /// Name of the part of a checkpoint that contains an archive of a program's files.

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use bonfire_collective::{Group, GroupError, Identity, Member};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::Peer;
+use bonfire_launch::ports;
 
 use super::trial::Trial;
-use crate::machine::{ports, remedy};
+use crate::machine::remedy;
 use crate::protocol::frames::{ExecutorMessage, MemberInfo};
 
 /// How long other members may be silent, for example during an evaluation or a checkpoint.

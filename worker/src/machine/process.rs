@@ -1,4 +1,4 @@
-//! This process and others: their memory, descendants, priority and environment.
+//! This process and others: their memory, descendants and priority.
 
 pub mod buffer;
 pub mod details;
@@ -6,16 +6,6 @@ pub mod first;
 pub mod memory;
 pub mod relay;
 pub mod tree;
-
-use std::collections::BTreeMap;
-
-/// The environment variables of this process.
-pub fn worker_variables() -> BTreeMap<String, String> {
-    let variables = std::env::vars_os();
-    let texts = variables
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    texts.collect()
-}
 
 pub fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();

@@ -1,6 +1,6 @@
 //! What an operator can do if the worker cannot connect to the coordinator or to another worker.
 
-use super::ports::PortRange;
+use bonfire_launch::ports::PortRange;
 
 /// Adds the remedy to the reason why no connection to a coordinator can be opened.
 ///

@@ -14,11 +14,10 @@ use bonfire_domain::order::{Peer, StartOrder};
 use bonfire_domain::pace::Pace;
 use bonfire_domain::spec::DeviceSpec;
 use bonfire_domain::{AttemptId, Digest};
+use bonfire_launch::container::runtime::Engine;
+use bonfire_launch::ports::PortRange;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use super::runtime::Engine;
-use crate::machine::ports::PortRange;
 
 /// Maximum size of a frame. A larger length means that the other side is broken.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;

@@ -4,13 +4,12 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use bonfire_launch::variables::METRICS;
 use nix::sys::signal::Signal;
 
 use super::spool::preloader_folder;
 use crate::machine::process::tree::{CHECK_INTERVAL, send};
 
-/// Environment variable with the path of the metrics file. All processes of a program have it, so they can be found by it.
-pub const METRICS: &str = "BONFIRE_METRICS";
 /// Maximum number of checks. A process that hangs in a driver cannot be killed.
 const CHECKS_MAX: u32 = 500;
 

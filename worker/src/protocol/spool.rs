@@ -4,12 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
+
+use bonfire_domain::dataset::BlobRef;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 /// In the attempt's folder: the files from before the start of the program, the names of its checkpoints, and the files in these.
 const SENT: &str = "sent-files";
 const NAMES: &str = "checkpoint-names";
 const SAVED: &str = "saved-files";
+/// The paths in the working directory from which checkpoints were made. `bonfire.save` writes to this file, too.
+const SOURCES: &str = "saved-paths";
+/// The checkpoints that the executor has handed to the agent.
+const PACKED: &str = "packed-checkpoints";
+
+/// Folders in the attempt's folder: copies that are to become checkpoints, the parts of shared checkpoints, and a container's home.
+pub const SAVES: &str = "saves";
+pub const SHARDS: &str = "shards";
+pub const HOME: &str = "home";
+/// The start of the name of a folder with the chunks of a checkpoint.
+pub const CHUNKS_PREFIX: &str = "checkpoint-";
 
 /// The folder in the working directory with the checkpoint that is the best one if the others have the wrong values.
 pub const RIVAL: &str = "possibly-best";
@@ -18,7 +33,7 @@ pub const RIVAL: &str = "possibly-best";
 pub type Version = (String, u64, i128);
 
 /// Size and time of the last change in nanoseconds, by relative path.
-type Listing = BTreeMap<String, (u64, i128)>;
+pub type Listing = BTreeMap<String, (u64, i128)>;
 
 /// The file to which the program writes its metrics.
 pub fn metrics_file(spool: &Path) -> PathBuf {
@@ -40,20 +55,23 @@ pub fn preloader_folder(spool: &Path, executor: u32) -> PathBuf {
     spool.with_file_name(format!("preloader-{executor}"))
 }
 
-/// The folder from which programs import the Python modules. `worker_dir`: the data folder of the worker.
-pub fn python_dir(worker_dir: &Path) -> PathBuf {
-    worker_dir.join("python")
-}
-
 /// Must be called before the program starts.
 pub fn note_sent(spool: &Path) -> io::Result<()> {
     let listing = postcard::to_stdvec(&list(&work_folder(spool))).map_err(io::Error::other)?;
     fs::write(spool.join(SENT), listing)
 }
 
+/// What [`note_sent`] has found; nothing if a crash has damaged its note. `None` if the program has not started in this member's folder.
+pub fn sent_files(spool: &Path) -> Option<Listing> {
+    match fs::read(spool.join(SENT)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        read => Some(postcard::from_bytes(&read.unwrap_or_default()).unwrap_or_default()),
+    }
+}
+
 /// The files that are new or have changed since [`note_sent`]. `None` if the program has not started.
 pub fn written_files(spool: &Path) -> Option<Listing> {
-    let sent: Listing = postcard::from_bytes(&fs::read(spool.join(SENT)).ok()?).ok()?;
+    let sent = sent_files(spool)?;
     let mut files = list(&work_folder(spool));
     files.retain(|name, state| sent.get(name) != Some(&*state));
     Some(files)
@@ -61,8 +79,7 @@ pub fn written_files(spool: &Path) -> Option<Listing> {
 
 /// The versions of the files that [`note_sent`] has found.
 pub fn sent_versions(spool: &Path) -> BTreeSet<Version> {
-    let bytes = fs::read(spool.join(SENT)).unwrap_or_default();
-    let sent: Listing = postcard::from_bytes(&bytes).unwrap_or_default();
+    let sent = sent_files(spool).unwrap_or_default();
     sent.into_iter().map(version).collect()
 }
 
@@ -81,6 +98,56 @@ fn version((path, (bytes, changed)): (String, (u64, i128))) -> Version {
 pub fn note_checkpoint(spool: &Path, path: &Path) {
     let name = path.file_name().unwrap_or_default().display();
     append(&spool.join(NAMES), &format!("{name}\n"));
+    note_source(spool, path);
+}
+
+/// Notes that a checkpoint is made from this file or folder, if that is in the working directory.
+pub fn note_source(spool: &Path, path: &Path) {
+    let work = fs::read_link(work_folder(spool)).unwrap_or_default();
+    let source = path.strip_prefix(work).unwrap_or(path);
+    if source.is_relative() {
+        append(&spool.join(SOURCES), &format!("{}\n", source.display()));
+    }
+}
+
+/// See [`SOURCES`].
+pub fn checkpoint_sources(spool: &Path) -> BTreeSet<PathBuf> {
+    let bytes = fs::read(spool.join(SOURCES)).unwrap_or_default();
+    let plain = |line: &str| {
+        Path::new(line)
+            .components()
+            .filter(|part| *part != Component::CurDir)
+            .collect()
+    };
+    String::from_utf8_lossy(&bytes).lines().map(plain).collect()
+}
+
+/// A checkpoint of a program. Its chunks and its manifest are in `folder` until they are uploaded.
+#[derive(Serialize, Deserialize)]
+pub struct PackedCheckpoint {
+    /// Relative to the attempt's folder.
+    pub folder: PathBuf,
+    pub step: u64,
+    pub manifest: BlobRef,
+}
+
+pub fn note_packed(spool: &Path, checkpoint: &PackedCheckpoint) {
+    append(
+        &spool.join(PACKED),
+        &(serde_json::to_string(checkpoint).unwrap_or_default() + "\n"),
+    );
+}
+
+/// What [`note_packed`] has noted.
+pub fn packed_checkpoints(spool: &Path) -> Vec<PackedCheckpoint> {
+    json_lines(&spool.join(PACKED))
+}
+
+fn json_lines<T: DeserializeOwned>(path: &Path) -> Vec<T> {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    text.lines()
+        .filter_map(|line| serde_json::from_str(line).ok())
+        .collect()
 }
 
 /// The names that [`note_checkpoint`] has noted, one on each line.
@@ -103,9 +170,7 @@ pub fn note_saved(spool: &Path, path: &Path, step: Option<u64>) {
 
 /// What [`note_saved`] has noted.
 pub fn saved_versions(spool: &Path) -> Vec<(Version, Option<u64>)> {
-    let text = fs::read_to_string(spool.join(SAVED)).unwrap_or_default();
-    let versions = text.lines().map(serde_json::from_str);
-    versions.filter_map(Result::ok).collect()
+    json_lines(&spool.join(SAVED))
 }
 
 fn append(path: &Path, text: &str) {
@@ -127,8 +192,15 @@ fn list(root: &Path) -> Listing {
             .ok()?
             .to_string_lossy()
             .into_owned();
-        let changed = i128::from(file.mtime()) * 1_000_000_000 + i128::from(file.mtime_nsec());
-        Some((name, (file.len(), changed)))
+        Some((name, stamp_of(&file)))
     });
     files.collect()
+}
+
+/// The size of a file, and the time of its last change in nanoseconds.
+pub fn stamp_of(file: &fs::Metadata) -> (u64, i128) {
+    (
+        file.len(),
+        i128::from(file.mtime()) * 1_000_000_000 + i128::from(file.mtime_nsec()),
+    )
 }

@@ -7,7 +7,7 @@ use bonfire_domain::admit::fit;
 use bonfire_domain::placement::Skip;
 use bonfire_domain::spec::{DeviceSpec, Spec};
 use bonfire_domain::view::{FleetDocument, PoolDocument};
-use bonfire_worker::protocol::runtime::Engine;
+use bonfire_launch::container::runtime::Engine;
 use tokio::time::Instant;
 
 use super::Foreground;

@@ -5,6 +5,7 @@ use bonfire_proto::wire::PATH_BYTES_MAX;
 
 use super::DocumentError;
 use crate::access::paths::decode;
+use crate::tracking::tracker::LogRange;
 
 /// The document that a path names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +36,7 @@ pub(super) enum Request {
     },
     TrialLogs {
         trial: String,
-        from: usize,
+        range: LogRange,
     },
     TrialWhy(String),
     TrialStacks(String),
@@ -123,7 +124,7 @@ pub(super) fn parse(path: &str) -> Result<Request, DocumentError> {
         }
         ["trials", name, number, "logs"] => Request::TrialLogs {
             trial: trial(name, number),
-            from: parse_line(query)?,
+            range: parse_lines(query)?,
         },
         ["trials", name, number, "why"] => Request::TrialWhy(trial(name, number)),
         ["trials", name, number, "stacks"] => Request::TrialStacks(trial(name, number)),
@@ -155,15 +156,27 @@ fn parse_count(query: &str) -> Result<u32, DocumentError> {
     count.ok_or_else(|| DocumentError::InvalidRequest(problem()))
 }
 
-/// The number of the first log line in a query, from 0.
-fn parse_line(query: &str) -> Result<usize, DocumentError> {
-    let from = match query {
-        "" => Some(0),
-        query => query.strip_prefix("from=").and_then(|n| n.parse().ok()),
+fn parse_lines(query: &str) -> Result<LogRange, DocumentError> {
+    let position = |text: &str| {
+        let (attempt, line) = text.split_once(':')?;
+        Some((
+            bonfire_domain::Attempt(attempt.parse().ok()?),
+            line.parse().ok()?,
+        ))
     };
-    from.ok_or_else(|| {
+    let range = match query.split_once('=') {
+        Some(("from", count)) => count.parse().ok().map(LogRange::From),
+        Some(("tail", count)) => count.parse().ok().map(LogRange::Tail),
+        Some(("after", list)) => list
+            .split_terminator(',')
+            .map(position)
+            .collect::<Option<_>>()
+            .map(LogRange::After),
+        _ => query.is_empty().then_some(LogRange::From(0)),
+    };
+    range.ok_or_else(|| {
         DocumentError::InvalidRequest(format!(
-            "from must be the number of a line, found {query:?}"
+            "expected from=LINES, tail=LINES or after=ATTEMPT:LINE,..., found {query:?}"
         ))
     })
 }

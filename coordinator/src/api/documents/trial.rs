@@ -1,5 +1,7 @@
 //! The document of a trial.
 
+use std::collections::BTreeMap;
+
 use bonfire_domain::view::{self, ArtifactDocument};
 use bonfire_domain::{WallMs, select};
 use bonfire_proto::wire::Document;
@@ -13,10 +15,31 @@ use crate::api::context::Context;
 pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
     let cluster = context.app.snapshot_of(sweep_of_trial(&text)).await?;
     let (revision, submitter) = (cluster.applied().0, submitter());
+    let find = move || Ok((select::trial(&cluster, &text)?, cluster, text));
+    let (id, cluster, text) = on_blocking_thread(find).await?;
+    let (mut manifests, mut unlisted) = (BTreeMap::new(), Vec::new());
+    let sets = cluster
+        .sweep(id.sweep)
+        .map_or(&[][..], |sweep| sweep.outputs(id.number));
+    for set in sets {
+        let Some(packed) = &set.files.packed else {
+            continue;
+        };
+        match context.blobs.manifest(packed.manifest).await {
+            Ok(manifest) => _ = manifests.insert(packed.manifest.digest, manifest),
+            Err(error) => unlisted.push(format!(
+                "{} stored files cannot be listed now: {error}",
+                packed.files
+            )),
+        }
+    }
     let document = on_blocking_thread(move || {
-        let id = select::trial(&cluster, &text)?;
         let deleted = || DocumentError::NotFound(format!("{text} was deleted"));
         let mut document = view::trial(&cluster, id).ok_or_else(deleted)?;
+        if !manifests.is_empty() {
+            document.artifacts = view::artifacts_of(&cluster, id, &manifests);
+        }
+        document.row.not_kept.extend(unlisted);
         let owner = cluster.sweep(id.sweep).and_then(|sweep| sweep.owner());
         if submitter.is_some_and(|who| !who.is(owner)) {
             document.hide_env();

@@ -321,7 +321,7 @@ pub(super) fn write_body(
     }
 }
 
-async fn download_blob(
+pub(super) async fn download_blob(
     State(state): State<BlobState>,
     Path(digest): Path<String>,
     method: Method,

@@ -8,6 +8,7 @@ mod deleted_sweeps;
 mod features;
 mod mlflow;
 mod monitoring;
+mod outputs;
 pub(crate) mod pages;
 mod retrainings;
 mod rollouts;
@@ -41,7 +42,7 @@ use crate::blobs::store::Store;
 pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
     let blob_routes = match store {
         Some(store) => stored_blobs::routes(store),
-        None => blobs::routes::<Context>(),
+        None => outputs::blob_routes(),
     };
     let post_routes = post(asks::post).layer(DefaultBodyLimit::max(asks::BODY_BYTES_MAX));
     Router::new()
@@ -51,6 +52,7 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .merge(blob_routes)
         .merge(coordinators::routes())
         .merge(mlflow::routes())
+        .merge(outputs::routes())
         .merge(pages::routes())
         .merge(retrainings::routes())
         .merge(rollouts::routes())

@@ -165,6 +165,14 @@ async fn show_file(
             file.map(stream).map(Body::from_stream)
         }
     };
+    let body = match (body, Digest::parse(&digest)) {
+        (None, Some(digest)) => {
+            let packed =
+                super::outputs::packed_file(&context, digest, &http::HeaderMap::new()).await;
+            packed.map(Response::into_body)
+        }
+        (body, _) => body,
+    };
     let Some(body) = body else {
         return (StatusCode::NOT_FOUND, "there is no such file\n").into_response();
     };

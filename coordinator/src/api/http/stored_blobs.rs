@@ -214,6 +214,11 @@ async fn download(
         false => find_anywhere(&store, digest).await.map_err(failed)?,
     };
     let Some((area, copy)) = found else {
+        if method == Method::GET
+            && let Some(packed) = super::outputs::packed_file(&context, digest, &headers).await
+        {
+            return Ok(packed);
+        }
         let text = format!("there is no blob {} in the store", digest.short());
         return Err(response(StatusCode::NOT_FOUND, 0, text));
     };

@@ -25,6 +25,9 @@ import { childrenCard, compareLink, readRelated, relatedCards } from "./run.js";
 import { readRun, runId } from "./runs.js";
 import { table } from "./table.js";
 
+/** The page opens with so many lines from the end of each attempt. */
+const LINES_SHOWN = 50_000;
+
 const CHECKPOINT_COLUMNS = [
   { name: "Checkpoint", get: (one) => one.checkpoint },
   { name: "Epoch", get: (one) => one.epoch },
@@ -47,7 +50,8 @@ function logCard(lines) {
   const wanted = choices.get("search", "").toLowerCase();
   const draw = (box) => {
     const found = lines.filter((line) => line.text.toLowerCase().includes(wanted));
-    const content = found.map((line) => line.text).join("\n") || (lines.length ? "No line has that." : "Nothing was written.");
+    const earlier = lines[0]?.line > 1 ? [`[bonfire trial logs has ${lines[0].line - 1} earlier lines]`] : [];
+    const content = [...earlier, ...found.map((line) => line.text)].join("\n") || (lines.length ? "No line has that." : "Nothing was written.");
     if (box.textContent === content) return;
     const isAtEnd = box.scrollTop + box.clientHeight >= box.scrollHeight - 20;
     box.textContent = content;
@@ -72,6 +76,7 @@ export function trialPage(sweepName, wanted) {
   const path = `/v1/trials/${escaped(sweepName)}/${escaped(wanted)}`;
   let trial, sweep, why, curves, usage, related;
   let [lines, couldChange] = [[], false];
+  const lastLines = new Map(); // by the attempt
   const mayChange = () => ["pending", "running", "paused"].includes(trial?.state);
 
   async function load() {
@@ -88,7 +93,10 @@ export function trialPage(sweepName, wanted) {
   }
 
   async function loadMore() {
-    lines = lines.concat(await call(`${path}/logs?from=${lines.length}`));
+    const after = [...lastLines].map((position) => position.join(":"));
+    const more = await call(`${path}/logs?${lines.length ? `after=${after.join(",")}` : `tail=${LINES_SHOWN}`}`);
+    for (const { attempt, line } of more) lastLines.set(attempt, line);
+    lines = lines.concat(more);
     const run = await orNull(readRun(runId(trial.trial)));
     related = run && (await readRelated(run));
   }

@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub(crate) use index::{Index, journals, remove_journal};
 pub(crate) use merge::{merge, unsealed};
 pub(crate) use points::Points;
-pub(crate) use series::{LogEntry, Series};
+pub(crate) use series::{LogEntry, LogRange, Series};
 
 use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;

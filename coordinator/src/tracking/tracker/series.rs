@@ -1,11 +1,14 @@
 //! The reports of a trial. Reads its log lines from them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bonfire_domain::metric::LogLine;
 use bonfire_domain::{Attempt, TrialId};
+use bonfire_proto::wire::LOG_PAGE_LINES;
 use bonfire_store::segment::Watermark;
+use bonfire_store::segment::count_lines;
 use bonfire_store::{SegmentReader, StoreError, TrialReports};
 
 /// The reports of a trial: the newest ones in memory, and segments with older ones.
@@ -24,33 +27,93 @@ pub(crate) struct Series {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogEntry {
     pub(crate) attempt: Attempt,
+    /// Counted from 1 for each attempt.
+    pub(crate) number: usize,
     pub(crate) line: LogLine,
 }
 
+/// Which lines of a log are wanted. Each member of an attempt counts as an attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LogRange {
+    /// All lines but so many at the start.
+    From(usize),
+    /// So many at the end of each attempt.
+    Tail(usize),
+    /// The lines of each attempt after the given number, up to [`LOG_PAGE_LINES`] in all.
+    After(BTreeMap<Attempt, usize>),
+}
+
+impl LogRange {
+    /// The places of the wanted lines of each attempt. `totals`: the numbers of their lines.
+    fn select(&self, totals: BTreeMap<Attempt, usize>) -> BTreeMap<Attempt, Range<usize>> {
+        let (mut before, mut taken) = (0, 0);
+        let select = |(attempt, total): (Attempt, usize)| {
+            let range = match self {
+                LogRange::From(from) => from.saturating_sub(before)..total,
+                LogRange::Tail(count) => total.saturating_sub(*count)..total,
+                LogRange::After(read) => {
+                    let first = read.get(&attempt).map_or(0, |read| total.min(*read));
+                    first..total.min(first + LOG_PAGE_LINES - taken)
+                }
+            };
+            (before, taken) = (before + total, taken + range.len());
+            (attempt, range)
+        };
+        totals.into_iter().map(select).collect()
+    }
+}
+
 impl Series {
-    /// The log lines of all attempts, in order. Blocks on the disk.
+    /// Log lines, in the order of their attempts. Blocks on the disk, but a reader that follows a long log causes no reads of its past.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] with the file name.
-    pub(crate) fn logs(self) -> Result<Vec<LogEntry>, StoreError> {
-        let mut by_attempt: BTreeMap<Attempt, Vec<LogLine>> = BTreeMap::new();
-        let mut add = |reports: &TrialReports| {
-            for (attempt, reports) in reports {
-                let lines = by_attempt.entry(*attempt).or_default();
-                lines.extend_from_slice(&reports.logs);
-            }
+    pub(crate) fn logs(self, range: &LogRange) -> Result<Vec<LogEntry>, StoreError> {
+        let segments = Vec::from_iter(
+            self.trial
+                .iter()
+                .flat_map(|trial| self.segments.iter().map(|segment| (segment, *trial))),
+        );
+        let sealed = segments
+            .iter()
+            .map(|(segment, trial)| segment.log_lines(*trial));
+        let unsealed = self.unsealed.iter().map(|reports| Ok(count_lines(reports)));
+        // For each segment and journal, the places of its lines among those of their attempts.
+        let (mut totals, mut places) = (BTreeMap::new(), Vec::new());
+        for counts in sealed.chain(unsealed) {
+            let place = |(attempt, count): (Attempt, usize)| {
+                let total: &mut usize = totals.entry(attempt).or_default();
+                *total += count;
+                (attempt, *total - count..*total)
+            };
+            places.push(Vec::from_iter(counts?.into_iter().map(place)));
+        }
+        let (wanted, mut entries) = (range.select(totals), Vec::new());
+        let shared = |attempt: &Attempt, own: &Range<usize>| {
+            own.start.max(wanted[attempt].start)..own.end.min(wanted[attempt].end)
         };
-        if let Some(trial) = self.trial {
-            for segment in &self.segments {
-                segment.trial(trial)?.iter().for_each(&mut add);
+        for (at, places) in places.iter().enumerate() {
+            let reports = match segments.get(at) {
+                _ if places
+                    .iter()
+                    .all(|(attempt, own)| shared(attempt, own).is_empty()) =>
+                {
+                    continue;
+                }
+                Some((segment, trial)) => Arc::new(segment.trial(*trial)?.unwrap_or_default()),
+                None => Arc::clone(&self.unsealed[at - segments.len()]),
+            };
+            for (attempt, own) in places {
+                let entry = |place: usize| LogEntry {
+                    attempt: *attempt,
+                    number: place + 1,
+                    line: reports[attempt].logs[place - own.start].clone(),
+                };
+                entries.extend(shared(attempt, own).map(entry));
             }
         }
-        self.unsealed.iter().for_each(|reports| add(reports));
-        let lines = by_attempt.into_iter().flat_map(|(attempt, lines)| {
-            let entry = move |line| LogEntry { attempt, line };
-            lines.into_iter().map(entry)
-        });
-        Ok(lines.collect())
+        entries.sort_by_key(|entry| entry.attempt);
+        Ok(entries)
     }
 }
 
@@ -76,10 +139,27 @@ mod tests {
             Arc::new(TrialReports::from([(Attempt(attempt), reports)]))
         };
         let series = Series {
-            unsealed: vec![reports(2), reports(1)],
+            unsealed: vec![reports(2), reports(1), reports(2), reports(1)],
             ..Series::default()
         };
-        let attempts: Vec<u32> = series.logs().unwrap().iter().map(|l| l.attempt.0).collect();
-        assert_eq!(attempts, [1, 2]);
+        let lines = |range| {
+            Vec::from_iter(
+                series
+                    .clone()
+                    .logs(&range)
+                    .unwrap()
+                    .iter()
+                    .map(|l| (l.attempt.0, l.number)),
+            )
+        };
+        assert_eq!(lines(LogRange::From(0)), [(1, 1), (1, 2), (2, 1), (2, 2)]);
+        assert_eq!(lines(LogRange::From(3)), [(2, 2)]);
+        assert_eq!(lines(LogRange::Tail(1)), [(1, 2), (2, 2)]);
+        assert_eq!(
+            lines(LogRange::After(
+                [(Attempt(1), 1), (Attempt(2), usize::MAX)].into()
+            )),
+            [(1, 2)]
+        );
     }
 }

@@ -1,12 +1,14 @@
 //! Finds the files that a program needs, and packs them into an archive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::path::{Component, Path, PathBuf};
+use std::sync::mpsc;
 
 use bonfire_domain::admit::left_over::LeftOver;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::outputs::is_credentials;
 use bonfire_domain::spec::Program;
 use ignore::WalkBuilder;
 
@@ -36,6 +38,8 @@ pub struct Files {
     left_over: LeftOver,
     /// The paths on disk of the sources in `data.files`.
     data: Vec<PathBuf>,
+    /// The files and folders that were left out because they may have credentials, by their paths in the archive.
+    private: BTreeSet<PathBuf>,
 }
 
 /// The folder that becomes the working directory of a program: that of the spec, or the highest one above it in `files`, such as `..`.
@@ -73,10 +77,15 @@ impl Files {
     /// Finds the files that a program lists, without ignored ones, its image, its `data.files`, and checkpoints of earlier runs.
     ///
     /// - `folder`: the folder of the spec. The entries of `files` are relative to it.
+    /// - `without_hidden`: hidden files count as credentials, which are left out unless an entry names them.
     ///
     /// # Errors
     /// The number of the invalid entry and the reason. `None` instead of a number if all files together are too large.
-    pub fn find(folder: &Path, program: &Program) -> Result<Files, (Option<usize>, String)> {
+    pub fn find(
+        folder: &Path,
+        program: &Program,
+        without_hidden: bool,
+    ) -> Result<Files, (Option<usize>, String)> {
         let (root, folder) = (root_of(folder, program), canonical(folder));
         let listed = program
             .files
@@ -92,10 +101,11 @@ impl Files {
             listed,
             root,
             all: BTreeMap::new(),
+            private: BTreeSet::new(),
         };
         for (i, entry) in program.files.iter().enumerate() {
             files
-                .add(&folder.join(entry), i)
+                .add(&folder.join(entry), i, without_hidden)
                 .map_err(|text| (Some(i), text))?;
         }
         if let Some(image) = program.local_image() {
@@ -107,7 +117,7 @@ impl Files {
     }
 
     /// Adds the entry with this number. `top`: its path on disk.
-    fn add(&mut self, top: &Path, number: usize) -> Result<(), String> {
+    fn add(&mut self, top: &Path, number: usize, without_hidden: bool) -> Result<(), String> {
         if !top.exists() {
             return Err("there is no such file or folder".to_owned());
         }
@@ -126,6 +136,17 @@ impl Files {
         let is_in_repository = full.ancestors().any(|folder| folder.join(".git").exists());
         let data = self.data.clone();
         let is_data = move |path: &Path| !data.is_empty() && data.contains(&canonical(path));
+        let (found_private, private) = mpsc::channel();
+        let is_private = move |path: &Path| {
+            let is_hidden = path
+                .file_name()
+                .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+            // Links are followed, so a link counts as what it leads to.
+            let is_private = is_credentials(path)
+                || (path.is_symlink() && is_credentials(&canonical(path)))
+                || (without_hidden && is_hidden);
+            is_private && found_private.send(path.to_owned()).is_ok()
+        };
         let mut walk = WalkBuilder::new(top);
         walk.hidden(false)
             .ignore(false)
@@ -137,7 +158,10 @@ impl Files {
             .add_custom_ignore_filename(IGNORE_FILE)
             .follow_links(true)
             .filter_entry(move |entry| {
-                entry.depth() == 0 || !(is_excluded(entry.path()) || is_data(entry.path()))
+                entry.depth() == 0
+                    || !(is_excluded(entry.path())
+                        || is_data(entry.path())
+                        || is_private(entry.path()))
             });
         for file in walk.build() {
             let file = match file {
@@ -161,6 +185,11 @@ impl Files {
             self.all
                 .insert(path, (file.path().to_owned(), metadata.len()));
         }
+        let private = private
+            .try_iter()
+            .filter_map(|path| Some(target.join(path.strip_prefix(top).ok()?)));
+        self.private
+            .extend(private.filter(|path| !self.listed.contains(path)));
         Ok(())
     }
 
@@ -240,6 +269,11 @@ impl Files {
         let path = canonical(&self.root.join(path));
         let mut sources = self.data.iter();
         sources.any(|source| path.starts_with(source) || source.starts_with(&path))
+    }
+
+    /// What was left out because it may have credentials.
+    pub fn private(&self) -> &BTreeSet<PathBuf> {
+        &self.private
     }
 
     /// The checkpoints that were found among the files.
@@ -357,7 +391,7 @@ mod tests {
             command: command.split(' ').map(str::to_owned).collect(),
             ..Program::default()
         };
-        let files = Files::find(folder, &program).unwrap();
+        let files = Files::find(folder, &program, false).unwrap();
         let paths = files.iter().map(|(path, ..)| path.to_str().unwrap());
         paths.collect::<Vec<_>>().join(" ")
     }

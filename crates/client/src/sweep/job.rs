@@ -8,6 +8,8 @@ use serde_json::json;
 use crate::Error;
 use crate::sweep::spec_file::SpecFile;
 
+/// Stands for the path of a job's spec.
+const NO_FILE: &str = "<command>";
 /// Maximum length of a job's name.
 const NAME_MAX: usize = 40;
 
@@ -32,11 +34,14 @@ pub fn spec(command: &[String], overrides: &[(String, String)]) -> Result<SpecFi
     let arguments: Vec<String> = command.iter().map(|word| escape(word)).collect();
     let spec =
         json!({ "kind": "sweep", "version": 1, "name": name(command), "command": arguments });
-    SpecFile::of_text(
-        Path::new("<command>"),
-        format!("{spec:#}").into(),
-        overrides,
-    )
+    SpecFile::of_text(Path::new(NO_FILE), format!("{spec:#}").into(), overrides)
+}
+
+/// Whether this is a job without a spec that is started in the home folder itself, whose hidden files are all kinds of keys and histories.
+pub fn is_in_home(file: &SpecFile) -> bool {
+    let home = || std::env::home_dir()?.canonicalize().ok();
+    file.path == Path::new(NO_FILE)
+        && std::env::current_dir().is_ok_and(|here| Some(here) == home())
 }
 
 /// Doubles braces, so that none is taken for a placeholder. A closing brace without an opening one stands for itself.

@@ -150,7 +150,7 @@ mod tests {
             files: vec![".".to_owned()],
             ..Program::default()
         };
-        let found = find(&Files::find(project.path(), &program).unwrap(), &[]);
+        let found = find(&Files::find(project.path(), &program, false).unwrap(), &[]);
         let found: Vec<&str> = found.keys().map(|path| path.to_str().unwrap()).collect();
         assert_eq!(found.join(" "), expected, "{text}");
     }

@@ -105,6 +105,13 @@ pub fn check(file: &SpecFile) -> Result<(), Error> {
 /// Why a path is not uploaded, and how to change that.
 fn why_and_how(file: &SpecFile, files: &Files, path: &Path) -> String {
     let why = match files.is_listed(path) {
+        true if files
+            .private()
+            .iter()
+            .any(|private| path.starts_with(private)) =>
+        {
+            "it may have credentials"
+        }
         true => ".gitignore excludes it",
         false => "files does not list it",
     };
@@ -138,6 +145,20 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
     }));
     let is_file = |value: &str| value.starts_with('/') && Path::new(value).exists();
     warnings.extend(secret_warnings(&with_shell(program).0, is_file));
+    if let Some(first) = files.private().first() {
+        let names = Vec::from_iter(
+            files
+                .private()
+                .iter()
+                .map(|path| path.display().to_string()),
+        );
+        warnings.push(format!(
+            "not uploaded, because all who may read the sweep could download credentials in them: {}. Use secrets for a token, or name \
+             what the program needs, as in files: [., {}]",
+            bonfire_domain::cluster::list_names(&names),
+            first.display()
+        ));
+    }
     warnings.extend(files.left_over().warnings());
     let left_out = left_out::find(&files, &program.command);
     for (path, source) in left_out.iter().take(WARNINGS_MAX) {

@@ -122,10 +122,12 @@ impl SpecFile {
         let Some(program) = &self.spec.program else {
             return Ok(Files::default());
         };
-        Files::find(self.folder(), program).map_err(|(entry, message)| {
-            let path = entry.map_or_else(|| "files".to_owned(), |i| format!("files[{i}]"));
-            self.problems(vec![Problem::at_path(&path, message)])
-        })
+        Files::find(self.folder(), program, super::job::is_in_home(self)).map_err(
+            |(entry, message)| {
+                let path = entry.map_or_else(|| "files".to_owned(), |i| format!("files[{i}]"));
+                self.problems(vec![Problem::at_path(&path, message)])
+            },
+        )
     }
 
     /// The folder to which paths in the spec are relative.

@@ -167,6 +167,7 @@ impl Cluster {
             self.release_checkpoints(&trial.checkpoints);
         }
         self.library.remove_artifacts(id);
+        self.library.blobs.release(&sweep.named.outputs.digests());
         self.library.blobs.release(&sweep.spec.blobs());
         vec![Effect::SweepDeleted { sweep: id }]
     }

@@ -34,6 +34,21 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
+    pub(super) fn add_warning(&mut self, number: u32, topic: String, text: String) {
+        let warnings = &mut self.warnings;
+        if let Some(known) = warnings.iter_mut().find(|known| known.topic == topic) {
+            if known.trials.len() < TRIALS_MAX && !known.trials.contains(&number) {
+                known.trials.push(number);
+            }
+        } else if warnings.len() < WARNINGS_MAX {
+            warnings.push(Warning {
+                topic,
+                text,
+                trials: vec![number],
+            });
+        }
+    }
+
     /// Forgets the warnings of trials that run again with a corrected program.
     pub(super) fn forget_warnings(&mut self, is_retried: impl Fn(u32) -> bool) {
         self.warnings.retain_mut(|warning| {
@@ -105,18 +120,7 @@ impl Cluster {
         let Some(sweep) = self.sweep_mut(id.trial.sweep).ok().filter(|_| is_latest) else {
             return;
         };
-        let (warnings, number) = (&mut sweep.findings.warnings, id.trial.number);
-        if let Some(known) = warnings.iter_mut().find(|known| known.topic == topic) {
-            if known.trials.len() < TRIALS_MAX && !known.trials.contains(&number) {
-                known.trials.push(number);
-            }
-        } else if warnings.len() < WARNINGS_MAX {
-            warnings.push(Warning {
-                topic,
-                text,
-                trials: vec![number],
-            });
-        }
+        sweep.findings.add_warning(id.trial.number, topic, text);
     }
 
     pub(super) fn set_first_epoch(&mut self, id: AttemptId, is_zero: bool) {

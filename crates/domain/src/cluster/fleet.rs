@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::named::WorkerFields;
 use super::postponed::Postponed;
 use super::{Cluster, Outcome};
 use crate::command::Admission;
@@ -39,6 +40,9 @@ pub struct WorkerState {
     /// All slots of the members whose slots are not adjacent. `slots` has a member only at its first one.
     #[serde(skip)]
     pub scattered: BTreeMap<AttemptId, Vec<Slot>>,
+    /// New fields go here.
+    #[serde(skip)]
+    pub(crate) named: WorkerFields,
 }
 
 impl WorkerState {
@@ -101,6 +105,7 @@ impl Fleet {
                         next_event: first_unacknowledged,
                         postponed: Postponed::new(),
                         scattered: BTreeMap::new(),
+                        named: WorkerFields::default(),
                     },
                 );
             }

@@ -1,4 +1,6 @@
 //! Files of programs beyond the usual limit, which only the best trial keeps, and notes on files that were not kept.
+//!
+//! Only the logs and the workers of versions up to 0.3.0 have files in their events. `outputs.rs` has the files of later workers.
 
 use std::collections::BTreeMap;
 
@@ -30,13 +32,18 @@ pub(crate) struct Kept {
 
 /// Says that these files were not kept, and why.
 pub fn not_kept_note(reason: &str, names: &[String]) -> String {
+    format!("not kept ({reason}): {}", list_names(names))
+}
+
+/// The first names, and the number of the others.
+pub fn list_names(names: &[String]) -> String {
     let shown = names.iter().take(NAMES_MAX);
     let shown: Vec<String> = shown.map(|name| name.escape_debug().to_string()).collect();
     let more = match names.len().saturating_sub(NAMES_MAX) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    format!("not kept ({reason}): {}{more}", shown.join(", "))
+    format!("{}{more}", shown.join(", "))
 }
 
 impl Kept {
@@ -51,11 +58,6 @@ impl Kept {
 }
 
 impl Sweep {
-    /// Notes on the files that a trial has lost.
-    pub fn not_kept(&self, number: u32) -> &[String] {
-        self.kept.notes.get(&number).map_or(&[], Vec::as_slice)
-    }
-
     /// Whether a trial has this file only as long as no better one overtakes it.
     pub(crate) fn is_large_file(&self, number: u32, name: &str, digest: Digest) -> bool {
         let large = self.kept.large.get(&number);
@@ -131,6 +133,7 @@ impl Cluster {
     /// Removes the large files of trials that another one has overtaken. That one must have such files itself: a trial that was stopped
     /// before it wrote its model does not displace the only model.
     pub(super) fn free_overtaken(&mut self, id: SweepId) {
+        self.free_beaten(id);
         let Some(sweep) = self.sweep(id).filter(|sweep| sweep.kept.large.len() > 1) else {
             return;
         };

@@ -28,6 +28,8 @@ mod group;
 mod history;
 mod kept;
 mod library;
+mod named;
+mod outputs;
 mod outranked;
 mod owners;
 mod places;
@@ -67,8 +69,9 @@ pub use fleet::{Fleet, QUEUE_PER_SLOT, WorkerState};
 pub(crate) use fork::check_program_parameters;
 pub use gpu_use::UserGpus;
 pub use group::MEMBERS_MAX;
-pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, not_kept_note};
+pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, list_names, not_kept_note};
 pub use library::Library;
+pub use outputs::StoredSet;
 pub use outranked::DROPPED;
 pub use population::Move;
 pub use postponed::POSTPONED_MAX;
@@ -98,6 +101,8 @@ pub struct Cluster {
     sweeps: Sweeps,
     fleet: Fleet,
     library: Library,
+    #[serde(skip)]
+    named: named::ClusterFields,
 }
 
 /// What a command changed, or why it was refused.
@@ -274,6 +279,7 @@ impl Cluster {
                 metrics,
                 at,
             } => self.tell(id, report, metrics, at),
+            Command::Deliver { delivery, at } => self.deliver(*delivery, at),
             Command::AddArtifact {
                 trial,
                 name,

@@ -1,4 +1,4 @@
-//! Interrupts trials for sweeps with a higher priority. `leader/preempt.rs` chooses them.
+//! Interrupts trials for sweeps with a higher priority. `leader/scheduler/preempt.rs` chooses them.
 
 use serde::{Deserialize, Serialize};
 

@@ -153,11 +153,7 @@ impl Cluster {
         let Ok(trial) = sweep.live_mut(id.number) else {
             return vec![];
         };
-        let is_repeated = trial
-            .observations
-            .iter()
-            .any(|o| o.step == observation.step);
-        if !trial.is_current(attempt) || is_repeated {
+        if !trial.is_current(attempt) || trial.repeats_step(observation.step) {
             return vec![];
         }
         let (event, best_candidate) = sweep.record(id.number, observation, metrics);

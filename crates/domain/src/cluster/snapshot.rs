@@ -1,8 +1,10 @@
 //! Encodes and decodes the whole state: a `u16` format number, then postcard.
 //!
-//! The stored types never change; `tests/released` has their bytes. New data is a `#[serde(skip)]` field with a section of its own: format 9
-//! is format 8 without the shifts of trials, followed by a list of tags with their bytes. It is written only if a section has data
-//! that earlier formats cannot hold, so that earlier versions can read snapshots during an upgrade.
+//! The stored types never change; `tests/released` has their bytes. Format 9 is format 8 without the shifts of trials, followed by
+//! sections: a list of tags with their bytes. Format 9 is written only if a section has data that earlier formats cannot hold, so that
+//! earlier versions can read snapshots during an upgrade.
+//!
+//! Add no further section: new state is a field in `named.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,6 +45,8 @@ const DATASET_TIMES: u16 = 20;
 const CLOSURES: u16 = 21;
 /// Tag of the section with the GPUs of attempts, and the failures that do not count.
 const ATTEMPT_NOTES: u16 = 22;
+/// Tag of the section with the fields of `named.rs`.
+const NAMED: u16 = 23;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
@@ -72,8 +76,12 @@ pub enum SnapshotError {
         "it has the unknown section {tag}: start the version of bonfire that wrote it, or a newer one"
     )]
     Section { tag: u16 },
+    #[error(
+        "it has state that this version does not know ({problem}): start the version of bonfire that wrote it, or a newer one"
+    )]
+    Field { problem: String },
     #[error("it cannot be decoded: {0}")]
-    Postcard(String),
+    Damaged(String),
 }
 
 impl Cluster {
@@ -116,6 +124,7 @@ impl Cluster {
         newer.extend(section(ATTEMPT_NOTES, &self.attempt_notes()));
         let gpu_use = Some(&self.fleet.gpu_use).filter(|used| **used != GpuUse::default());
         newer.extend(gpu_use.map(|used| (GPU_USE, postcard::to_stdvec(used).unwrap_or_default())));
+        newer.extend(self.encode_named().map(|bytes| (NAMED, bytes)));
         let format = if !kept.is_empty() || !newer.is_empty() {
             WITH_SECTIONS
         } else if steering.is_empty() {
@@ -159,7 +168,7 @@ impl Cluster {
         if !(WITHOUT_ACTS..=WITH_SECTIONS).contains(&format) {
             return Err(SnapshotError::Format { found: format });
         }
-        let damaged = |e: postcard::Error| SnapshotError::Postcard(e.to_string());
+        let damaged = |e: postcard::Error| SnapshotError::Damaged(e.to_string());
         let (state, rest) = postcard::take_from_bytes(body).map_err(damaged)?;
         let (mut cluster, later, newest): (Cluster, Vec<LaterFields>, Option<String>) = state;
         cluster.library.newest = newest;
@@ -197,6 +206,7 @@ impl Cluster {
                     CLOSURES => cluster.fleet.closures = decode_whole(bytes)?,
                     ATTEMPT_NOTES => cluster.set_attempt_notes(decode_whole(bytes)?),
                     GPU_USE => cluster.fleet.gpu_use = decode_whole(bytes)?,
+                    NAMED => cluster.decode_named(bytes)?,
                     tag => return Err(SnapshotError::Section { tag }),
                 }
             }
@@ -256,8 +266,8 @@ fn section<T: serde::Serialize>(tag: u16, entries: &[T]) -> Option<(u16, Vec<u8>
 fn decode_whole<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, SnapshotError> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
-        Ok(_) => Err(SnapshotError::Postcard("bytes are left over".to_owned())),
-        Err(error) => Err(SnapshotError::Postcard(error.to_string())),
+        Ok(_) => Err(SnapshotError::Damaged("bytes are left over".to_owned())),
+        Err(error) => Err(SnapshotError::Damaged(error.to_string())),
     }
 }
 
@@ -345,6 +355,7 @@ mod tests {
             sweeps,
             fleet,
             library,
+            named: _,
         } = &cluster;
         let sweep = &sweeps.all[&SweepId(0)];
         let (metrics, early, times) = (&sweep.metrics, &sweep.promoted_early, &sweep.report_times);

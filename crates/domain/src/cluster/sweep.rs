@@ -11,6 +11,7 @@ use super::attempt_notes::AttemptNotes;
 use super::findings::Findings;
 use super::history::{History, PACKED_TRIALS, PackedTrials};
 use super::kept::Kept;
+use super::named::SweepFields;
 use super::source::EarlierSweep;
 use super::steering::Steering;
 use super::trial::{Trial, TrialState};
@@ -132,6 +133,9 @@ pub struct Sweep {
     /// See `owners.rs`.
     #[serde(skip)]
     pub(crate) owner: Option<Arc<str>>,
+    /// New fields go here.
+    #[serde(skip)]
+    pub(crate) named: SweepFields,
 }
 
 impl Sweep {
@@ -422,6 +426,7 @@ impl Cluster {
             kept: Kept::default(),
             outranked: BTreeSet::new(),
             attempt_notes: AttemptNotes::new(),
+            named: SweepFields::default(),
             owner: None,
         };
         self.sweeps.insert(sweep, self.applied);

@@ -189,6 +189,18 @@ pub struct Trial {
     /// By how many milliseconds the clock was shifted during the latest attempt. Stored at the end of snapshots.
     #[serde(skip)]
     pub(crate) shifted_ms: i64,
+    #[serde(skip)]
+    pub(super) step_bound: StepBound,
+}
+
+/// No observation of a trial on workers has a later step. This is a cache, so it is not stored, and all its values count as equal.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct StepBound(Option<u64>);
+
+impl PartialEq for StepBound {
+    fn eq(&self, _: &StepBound) -> bool {
+        true
+    }
 }
 
 impl Trial {
@@ -213,7 +225,16 @@ impl Trial {
             exact: true,
             reason: None,
             shifted_ms: 0,
+            step_bound: StepBound::default(),
         }
+    }
+
+    /// Whether the trial has an observation at this step. Call it before each new one. Rising steps need no search.
+    pub(super) fn repeats_step(&mut self, step: u64) -> bool {
+        let steps = || self.observations.iter().map(|o| o.step);
+        let bound = self.step_bound.0.or_else(|| steps().max());
+        self.step_bound.0 = bound.max(Some(step));
+        Some(step) <= bound && steps().rev().any(|known| known == step)
     }
 
     /// Epochs at the last evaluation.

@@ -3,6 +3,7 @@
 //! The patterns here have no `..`, so a new field does not compile until it is decided whether it refers to blobs. Invariant I9 then
 //! compares this list with the reference counts.
 
+use super::named::{ClusterFields, SweepFields};
 use super::{Artifact, Cluster, Library, Sweep, Trial};
 use crate::checkpoint::Checkpoint;
 use crate::id::Digest;
@@ -15,6 +16,7 @@ impl Cluster {
             sweeps: _, // read below
             applied: _,
             fleet: _,
+            named: ClusterFields {},
         } = self;
         let sweeps = self.sweeps().flat_map(of_sweep);
         sweeps.chain(of_library(library)).collect()
@@ -43,11 +45,13 @@ fn of_sweep(sweep: &Sweep) -> Vec<Digest> {
         outranked: _,
         attempt_notes: _,
         owner: _,
+        named: SweepFields { outputs },
         id: _, name: _, request: _, spec_text: _, dataset: _, state: _, reason: _, started: _, ended: _, running_since: _, ran_ms: _,
         next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,
         finished_live: _, metrics: _, sources: _, promoted_early: _, report_times: _, steering: _, kept: _,
     } = sweep;
     let mut digests = spec.blobs();
+    digests.extend(outputs.digests());
     for trial in sweep.trials() {
         digests.extend(of_trial(&trial));
     }
@@ -59,7 +63,7 @@ fn of_trial(trial: &Trial) -> Vec<Digest> {
     let Trial {
         checkpoints,
         number: _, parameters: _, state: _, attempt: _, slot: _, target_epoch: _, stop_request: _, created: _, observations: _, ended: _,
-        value: _, history: _, faults: _, lost: _, parent: _, exact: _, reason: _, shifted_ms: _,
+        value: _, history: _, faults: _, lost: _, parent: _, exact: _, reason: _, shifted_ms: _, step_bound: _,
     } = trial;
     let blobs = checkpoints.iter().flat_map(|checkpoint| {
         let Checkpoint { manifest, chunks, step: _, epoch: _, attempt: _, value: _, written: _ } = checkpoint;

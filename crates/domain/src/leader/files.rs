@@ -1,4 +1,4 @@
-//! Lets the files that an earlier attempt has kept stay, if a later one writes the same names.
+//! For workers up to version 0.3.0: lets the files that an earlier attempt has kept stay, if a later one writes the same names.
 //!
 //! The leader adds them to the event under new names. `Cluster` still replaces a file by its name, as earlier logs expect.
 
@@ -7,6 +7,14 @@ use crate::order::WorkerEvent;
 
 /// Adds each file that the event would replace, as `attempt-N/NAME`, and a note on the files that do not fit.
 pub(super) fn keep_earlier_files(cluster: &Cluster, event: &mut WorkerEvent) {
+    // Without an objective, no trial is better than another, so all keep their large files.
+    if let WorkerEvent::KeptLarge { id, large, .. } = event
+        && cluster
+            .sweep(id.trial.sweep)
+            .is_some_and(|sweep| sweep.spec.objective.metric.is_empty())
+    {
+        large.clear();
+    }
     let (id, mut files, mut large, mut notes) = match &*event {
         WorkerEvent::Kept { id, files } => (*id, files.clone(), Vec::new(), Vec::new()),
         WorkerEvent::KeptLarge {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::place::needs_slots;
+use super::scheduler::place::needs_slots;
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, MEMBERS_MAX, Sweep, Trial, WorkerState};
 use crate::command::Command;

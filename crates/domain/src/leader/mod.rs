@@ -3,47 +3,28 @@
 //! `pending` contains the proposals that are not applied yet, so that decisions take them into account. A new leader starts from the
 //! replicated state and finds out from heartbeats which orders are missing.
 
-mod agenda;
 mod asks;
-mod blame;
-mod demand;
 mod deployments;
-mod disks;
-mod early;
 mod evictions;
 mod files;
-mod fill;
 mod finish;
 mod groups;
-mod holds;
+mod health;
 mod input;
-mod job_time;
-mod judge;
-mod line;
-mod liveness;
 mod loading;
-mod lost;
 mod member_ends;
 mod orders;
-mod place;
-mod preempt;
-mod returns;
-mod room;
-mod round;
-mod servers;
-mod slots;
+mod scheduler;
 mod stalls;
 mod uploads;
-mod usage;
-mod why;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use deployments::Review;
-pub use holds::holds;
+pub use health::holds::holds;
+pub use health::liveness::Contact;
+pub use health::lost::{Loss, LostWorker};
 pub use input::{Action, Answer, Input, Time};
-pub use liveness::Contact;
-pub use lost::{Loss, LostWorker};
 
 use crate::cluster::{Cluster, Sweep};
 use crate::command::Command;
@@ -51,7 +32,7 @@ use crate::effect::Effect;
 use crate::id::{AttemptId, Digest, Now, SlotId, SweepId, TrialId, WorkerId};
 use crate::order::WorkerInfo;
 use crate::placement::Place;
-use agenda::Agenda;
+use scheduler::queues::Agenda;
 
 /// Limits and times of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,8 +133,8 @@ pub struct Leader {
     /// Workers that were lost or have left, and since when, oldest first.
     away: VecDeque<(WorkerInfo, Now)>,
     /// The attempts that lost workers may still run.
-    stranded: BTreeMap<WorkerId, Vec<returns::Stranded>>,
-    health: judge::Health,
+    stranded: BTreeMap<WorkerId, Vec<health::returns::Stranded>>,
+    health: health::judge::Health,
     /// Sweeps whose sampler was asked for trials, until these are created.
     suggesting: BTreeSet<SweepId>,
     /// Open sweeps that have had a turn, and whether their sampler uses results.
@@ -162,9 +143,9 @@ pub struct Leader {
     /// Idle slots that are kept for a trial that needs several, and its sweep.
     reserved: BTreeMap<SlotId, SweepId>,
     /// By whether they need GPUs.
-    keepers: BTreeMap<bool, round::Keeper>,
+    keepers: BTreeMap<bool, scheduler::round::Keeper>,
     /// The attempts that have just saved, if trials make way.
-    saves: BTreeMap<AttemptId, preempt::Save>,
+    saves: BTreeMap<AttemptId, scheduler::preempt::Save>,
     /// Trials that were told to make way and have not started again, and for which sweep.
     made_way: BTreeMap<TrialId, SweepId>,
     /// When a trial that failed or was lost may start again, or a running one may get a new member.
@@ -201,7 +182,7 @@ impl Leader {
             lost: VecDeque::new(),
             away: VecDeque::new(),
             stranded: BTreeMap::new(),
-            health: judge::Health::default(),
+            health: health::judge::Health::default(),
             suggesting: BTreeSet::new(),
             uses_results: BTreeMap::new(),
             agenda: Agenda::new(config),

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{RunningAttempt, Session, Unacknowledged};
+use super::{Outbox, RunningAttempt, Session};
 use crate::id::{AttemptId, Now, Slot};
 use crate::order::WorkerEvent;
 
@@ -16,14 +16,14 @@ pub struct UnsentEvents {
 impl Session {
     /// The number that the next event will get.
     pub fn next_sequence(&self) -> u64 {
-        self.next_sequence
+        self.outbox.next_sequence
     }
 
     pub fn unsent_events(&self) -> UnsentEvents {
-        let events = self.outbox.iter();
+        let events = self.outbox.events().iter();
         UnsentEvents {
-            events: events.map(|(at, one)| (*at, one.event.clone())).collect(),
-            next_sequence: self.next_sequence,
+            events: events.map(|(at, one)| (*at, one.clone())).collect(),
+            next_sequence: self.outbox.next_sequence,
         }
     }
 
@@ -34,9 +34,7 @@ impl Session {
         unsent: UnsentEvents,
         attempts: impl IntoIterator<Item = (Slot, AttemptId)>,
     ) {
-        let entry = |(sequence, event)| (sequence, Unacknowledged { event, sent: now });
-        self.outbox = unsent.events.into_iter().map(entry).collect();
-        self.next_sequence = unsent.next_sequence;
+        self.outbox = Outbox::new(unsent.events, unsent.next_sequence);
         self.leaving = Some(now);
         for (slot, id) in attempts {
             if let Some(slot) = self.slots.get_mut(usize::from(slot.0)) {

@@ -1,10 +1,15 @@
 //! The documents of artifacts.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::time_text;
-use crate::cluster::Cluster;
-use crate::id::TrialId;
+use crate::cluster::{Artifact, Cluster};
+use crate::dataset::BlobRef;
+use crate::id::{Digest, TrialId, WallMs};
+use crate::outputs::FileManifest;
 
 /// A file attached to a trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -15,15 +20,84 @@ pub struct ArtifactDocument {
     pub added: String,
 }
 
-/// The artifacts of a trial, ordered by name.
-pub(super) fn of_trial(cluster: &Cluster, id: TrialId) -> Vec<ArtifactDocument> {
-    let artifacts = cluster.library().artifacts(id).into_iter().flatten();
-    artifacts
-        .map(|(name, artifact)| ArtifactDocument {
-            name: name.clone(),
-            bytes: artifact.blob.bytes,
-            digest: artifact.blob.digest.hex(),
-            added: time_text(artifact.added),
-        })
-        .collect()
+/// The artifacts of a trial, ordered by name. The files of a manifest are left out unless `manifests` has that manifest.
+///
+/// Of several files with one name, the newest file has the name, and the others are below `attempt-N/`.
+pub fn artifacts_of(
+    cluster: &Cluster,
+    id: TrialId,
+    manifests: &BTreeMap<Digest, Arc<FileManifest>>,
+) -> Vec<ArtifactDocument> {
+    let Some((sweep, trial)) = cluster.sweep(id.sweep).zip(cluster.trial(id)) else {
+        return Vec::new();
+    };
+    // Each file with its time, the number of its attempt, and whether it is late.
+    let mut files: Vec<(WallMs, u32, bool, &str, BlobRef)> = Vec::new();
+    for (name, Artifact { blob, added }) in cluster.library().artifacts(id).into_iter().flatten() {
+        let writer = trial
+            .history
+            .iter()
+            .rfind(|record| record.started <= *added);
+        let attempt = writer.map_or(1, |record| record.attempt.without_member().0);
+        files.push((*added, attempt, false, name, *blob));
+    }
+    for set in sweep.outputs(id.number) {
+        let manifest = set
+            .files
+            .packed
+            .as_ref()
+            .and_then(|packed| manifests.get(&packed.manifest.digest));
+        let packed = manifest
+            .into_iter()
+            .flat_map(|manifest| &manifest.files)
+            .map(|file| (&file.name, file.content));
+        for (name, blob) in set
+            .files
+            .entries
+            .iter()
+            .map(|(name, blob)| (name, *blob))
+            .chain(packed)
+        {
+            files.push((
+                set.added,
+                set.attempt.without_member().0,
+                set.is_late,
+                name,
+                blob,
+            ));
+        }
+    }
+    // The attempt comes first, since a clock may have been set back.
+    files.sort_by_key(|(added, attempt, ..)| (*attempt, *added));
+    let mut named: BTreeMap<String, (WallMs, BlobRef)> = BTreeMap::new();
+    for (added, attempt, is_late, name, blob) in files.into_iter().rev() {
+        let below_attempt = |name: &str| format!("attempt-{attempt}/{name}");
+        let mut name = if is_late {
+            below_attempt(name)
+        } else {
+            name.to_owned()
+        };
+        if is_file_and_folder(&named, &name) {
+            name = below_attempt(&name);
+        }
+        while named.get(&name).is_some_and(|(_, newer)| *newer != blob) {
+            name = below_attempt(&name);
+        }
+        named.entry(name).or_insert((added, blob));
+    }
+    let document = |(name, (added, blob)): (String, (WallMs, BlobRef))| ArtifactDocument {
+        name,
+        bytes: blob.bytes,
+        digest: blob.digest.hex(),
+        added: time_text(added),
+    };
+    named.into_iter().map(document).collect()
+}
+
+/// Whether one path would be both a file and a folder with this further name, so that the files could not be downloaded together.
+fn is_file_and_folder<T>(named: &BTreeMap<String, T>, name: &str) -> bool {
+    // In the order of names, `0` follows `/`.
+    let mut below = named.range(format!("{name}/")..format!("{name}0"));
+    let mut above = name.match_indices('/').map(|(end, _)| &name[..end]);
+    below.next().is_some() || above.any(|folder| named.contains_key(folder))
 }

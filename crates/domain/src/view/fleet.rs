@@ -114,7 +114,7 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
             used: crate::placement::used_slots(cluster, w) as u32,
             running,
             set_aside: Vec::from_iter(holds.iter().map(|hold| HoldDocument::of(cluster, hold))),
-            unsaved: unsaved(cluster, w),
+            unsaved: unsaved(cluster, w, status.map_or(&[], |status| &status.uploading)),
             lacks: lacks.map(str::to_owned).collect(),
             gpus: status.map(|status| status.gpus.clone()).unwrap_or_default(),
             ..idle_worker(&w.info, state, reason)

@@ -8,6 +8,7 @@ use super::time_text;
 use crate::cluster::{Cluster, WorkerState};
 use crate::hold::{Hold, HoldKind};
 use crate::leader::{Leader, holds};
+use crate::order::Uploading;
 use crate::placement::is_server;
 
 /// See [`Hold`].
@@ -106,12 +107,17 @@ pub fn notable_holds(cluster: &Cluster, leader: &Leader) -> BTreeMap<HoldKey, Ho
     holds.iter().map(entry).collect()
 }
 
-/// Built-in models are left out, because they save when they are told to. So are servers.
-pub(super) fn unsaved(cluster: &Cluster, worker: &WorkerState) -> Vec<UnsavedDocument> {
+/// Built-in models are left out, because they save when they are told to. So are servers, and programs that have ended and only upload.
+pub(super) fn unsaved(
+    cluster: &Cluster,
+    worker: &WorkerState,
+    uploading: &[Uploading],
+) -> Vec<UnsavedDocument> {
     let mut all: Vec<UnsavedDocument> = Vec::new();
     for (id, sweep, place) in cluster.running_on(worker) {
         let is_program = sweep.spec.program.is_some() && !is_server(&sweep.spec);
-        let trial = cluster.current(id).filter(|_| is_program);
+        let has_ended = uploading.iter().any(|one| one.id.trial == id.trial);
+        let trial = cluster.current(id).filter(|_| is_program && !has_ended);
         let Some((trial, record)) = trial.and_then(|one| Some((one, one.history.last()?))) else {
             continue;
         };

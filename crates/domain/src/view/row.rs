@@ -135,8 +135,20 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
 
 fn not_kept(sweep: &Sweep, trial: &Trial) -> Vec<String> {
     let loss = weights::loss(trial).filter(|_| sweep.spec.program.is_some());
-    let note = |cause| format!("not kept ({cause}): what its last attempt had not uploaded yet");
-    let notes = sweep.not_kept(trial.number).iter().cloned();
+    let note = |cause| {
+        let worker = trial.history.last().map_or("", |last| &last.worker);
+        let fate = match sweep.has_delivered(trial) {
+            true => format!(
+                "what its worker still had is in the artifacts below attempt-{}",
+                trial.attempt.0
+            ),
+            false => format!(
+                "its files are in the data folder of {worker}, and are stored when a worker starts there"
+            ),
+        };
+        format!("its last attempt was lost ({cause}): {fate}")
+    };
+    let notes = sweep.not_kept(trial.number).into_iter();
     notes.chain(loss.map(note)).collect()
 }
 

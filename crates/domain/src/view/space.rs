@@ -23,6 +23,7 @@ pub(super) fn of(cluster: &Cluster, sweep: &Sweep) -> SpaceDocument {
     let checkpoint_bytes = distinct_bytes(&mut blobs);
     let artifacts = (0..sweep.next).filter_map(|n| cluster.library().artifacts(sweep.id_of(n)));
     blobs.extend(artifacts.flat_map(|named| named.values()).map(|a| a.blob));
+    blobs.extend(sweep.all_outputs().flat_map(|set| set.files.blobs()));
     SpaceDocument {
         bytes: distinct_bytes(&mut blobs),
         checkpoint_bytes,

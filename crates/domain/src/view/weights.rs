@@ -18,12 +18,12 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
         return None;
     }
     let trial = sweep.trial(sweep.best_trial()?.1)?;
-    let mut files = cluster
-        .library()
-        .artifacts(sweep.id_of(trial.number))
-        .into_iter()
-        .flatten();
-    let has_file = files.any(|(name, _)| may_be_weights(name));
+    let files = super::artifacts_of(cluster, sweep.id_of(trial.number), &Default::default());
+    let has_packed = sweep
+        .outputs(trial.number)
+        .iter()
+        .any(|set| set.files.packed.is_some());
+    let has_file = has_packed || files.iter().any(|file| may_be_weights(&file.name));
     let has_lost = !sweep.not_kept(trial.number).is_empty() || loss(&trial).is_some();
     // Of a program that was stopped, or that has checkpoints, the files may be incomplete or of any other epoch.
     let is_dropped = sweep.has_dropped_checkpoints(trial.number);

@@ -1,4 +1,4 @@
-//! Examples of the commands that versions 0.2.0 and 0.3.0 have added.
+//! Examples of the commands that version 0.2.0 and later ones have added.
 
 use std::collections::BTreeMap;
 
@@ -81,6 +81,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         at,
     };
     vec![
+        ("deliver", deliver(id, BlobRef { digest, bytes: 4 }, at)),
         ("evict", evict),
         ("close", Command::Close(closure)),
         ("reopen", Command::Reopen { worker, device }),
@@ -114,4 +115,30 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         ),
         ("stop-clock", Command::StopClock { sweep, at }),
     ]
+}
+
+fn deliver(id: AttemptId, blob: BlobRef, at: WallMs) -> Command {
+    use bonfire_domain::outputs::{Delivery, PackedFiles, RankPart, Writer};
+
+    let mut delivery = Delivery::new(Writer {
+        id,
+        trial: Some("a-b/1".to_owned()),
+        has_finished: true,
+    });
+    delivery.usual.entries.push(("model.pt".to_owned(), blob));
+    delivery.large.packed = Some(PackedFiles {
+        manifest: blob,
+        files: 200,
+        chunks: vec![blob],
+    });
+    delivery.left.push("left".to_owned());
+    delivery.deleted.push("deleted".to_owned());
+    delivery.parts.push(RankPart {
+        place: "here".to_owned(),
+        content: "ab".to_owned(),
+    });
+    Command::Deliver {
+        delivery: Box::new(delivery),
+        at,
+    }
 }

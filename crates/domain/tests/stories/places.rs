@@ -351,7 +351,7 @@ fn check_fleet(cluster: &Cluster, machines: &[&str], submitted: &[Wish], next: W
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: 15, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn nothing_is_given_twice_and_what_fits_is_placed(

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use bonfire_client::Error;
-use bonfire_worker::{PortRange, listen_in_range};
+use bonfire_launch::ports::{self, PortRange};
 use tokio::net::TcpListener;
 
 /// Opens a port, and returns its address.
@@ -38,7 +38,7 @@ pub async fn open(
 fn on_free_port(ip: IpAddr, ports: Option<PortRange>) -> io::Result<TcpListener> {
     let bind = |port| std::net::TcpListener::bind((ip, port));
     // The listener keeps the port without the claim. If the range is full, another port may be reachable all the same.
-    let listener = listen_in_range(ports, bind).map(|(listener, _)| listener);
+    let listener = ports::listen(ports, bind).map(|(listener, _)| listener);
     let listener = listener.or_else(|_| bind(0))?;
     listener.set_nonblocking(true)?;
     TcpListener::from_std(listener)

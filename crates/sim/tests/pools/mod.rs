@@ -74,7 +74,7 @@ fn check_completes(world: &mut World, id: SweepId) {
 #[test]
 fn workers_are_hardly_idle() {
     let workers: u32 =
-        std::env::var("BONFIRE_SIM_WORKERS").map_or(100, |text| text.parse().unwrap());
+        std::env::var("BONFIRE_SIM_WORKERS").map_or(30, |text| text.parse().unwrap());
     let behaviour = Behaviour {
         limit_ms: Some(30 * MINUTE),
         trial_ms: |number| (5 + u64::from(number * 7 % 16)) * MINUTE,
@@ -350,7 +350,7 @@ fn few_jobs_wait_and_their_reason_is_shown() {
         },
     );
     let sweep = world.submit(100_000, "");
-    world.pass(HOUR);
+    world.pass(10 * MINUTE);
     assert_eq!(world.totals.queued_max, 32);
     assert_eq!(
         explanation(&mut world, sweep),

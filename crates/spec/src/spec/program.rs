@@ -219,7 +219,7 @@ fn check_keep(root: &Node, program: &Program, sink: &mut Sink) {
     for pattern in program.keep.iter().flatten() {
         if is_outside(pattern) {
             let message = format!(
-                "{pattern:?} is outside the working directory of the program; only files in it can be kept"
+                "{pattern:?} is outside the working directory of the program; for files beside that directory, write parent/ in the place of ../"
             );
             sink.push(root.position_of("keep"), "keep", message);
         }

@@ -242,17 +242,7 @@ impl BlobFetcher {
     /// # Errors
     /// [`FetchError::Call`]: the file does not match its digest, or cannot be read.
     pub async fn upload(&self, digest: Digest, path: &Path) -> Result<(), FetchError> {
-        let (sent, left) = (Arc::clone(&self.sent_bytes), Arc::clone(&self.left_bytes));
-        let (reached, on_progress) = (AtomicU64::new(0), self.on_progress.clone());
-        // What is sent again is no progress.
-        let count: Arc<dyn Fn(u64) + Send + Sync> = Arc::new(move |position| {
-            let new = position.saturating_sub(reached.fetch_max(position, Ordering::Relaxed));
-            sent.fetch_add(new, Ordering::Relaxed);
-            if let Some(on_progress) = &on_progress {
-                on_progress(position);
-            }
-            left.fetch_sub(new.min(left.load(Ordering::Relaxed)), Ordering::Relaxed);
-        });
+        let count = self.upload_counter();
         let put = self.call(|coordinator| {
             let blobs = coordinator.blobs.with_progress(Arc::clone(&count));
             async move { blobs.put_file(digest, path).await }
@@ -260,6 +250,40 @@ impl BlobFetcher {
         put.await?;
         count(tokio::fs::metadata(path).await.map_or(0, |file| file.len()));
         Ok(())
+    }
+
+    /// Like [`BlobFetcher::upload`], for bytes in memory.
+    pub async fn upload_bytes(&self, content: Vec<u8>) -> Result<BlobRef, FetchError> {
+        let (count, bytes, content) = (
+            self.upload_counter(),
+            content.len() as u64,
+            bytes::Bytes::from(content),
+        );
+        let put = self.call(|coordinator| {
+            let (blobs, content) = (
+                coordinator.blobs.with_progress(Arc::clone(&count)),
+                content.clone(),
+            );
+            async move { blobs.put(content).await }
+        });
+        let digest = put.await?;
+        count(bytes);
+        Ok(BlobRef { digest, bytes })
+    }
+
+    /// A function that takes the positions which the upload of one blob reaches.
+    fn upload_counter(&self) -> Arc<dyn Fn(u64) + Send + Sync> {
+        let (sent, left) = (Arc::clone(&self.sent_bytes), Arc::clone(&self.left_bytes));
+        let (reached, on_progress) = (AtomicU64::new(0), self.on_progress.clone());
+        // What is sent again is no progress.
+        Arc::new(move |position| {
+            let new = position.saturating_sub(reached.fetch_max(position, Ordering::Relaxed));
+            sent.fetch_add(new, Ordering::Relaxed);
+            if let Some(on_progress) = &on_progress {
+                on_progress(position);
+            }
+            left.fetch_sub(new.min(left.load(Ordering::Relaxed)), Ordering::Relaxed);
+        })
     }
 }
 

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use bonfire_launch::container::Owner;
+use bonfire_launch::container::runtime::Engine;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::lock;
-use crate::protocol::container::Owner;
-use crate::protocol::runtime::Engine;
 
 /// Time between two checks: while the engine answers, and while it does not.
 const INTERVAL: Duration = Duration::from_secs(60);

@@ -10,8 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use bonfire_domain::fault::AttemptEnd;
+use bonfire_launch::files::remove_all;
 
-use crate::machine::disk::remove_all;
 use crate::machine::pod::removable_names;
 
 /// The most files whose sizes are added up, since that blocks the main loop.

@@ -17,6 +17,7 @@ use crate::agent::health::{self, Health};
 use crate::agent::link::event_queue::EventQueue;
 use crate::agent::link::{Link, SharedReports};
 use crate::agent::load::{Host, Loader};
+use crate::agent::outputs::Outputs;
 use crate::agent::proxy::Proxy;
 use crate::agent::slot::{SlotConfig, Spawner};
 use crate::agent::supervisor::SlotSupervisors;
@@ -79,7 +80,9 @@ impl Agent {
         let fetcher = BlobFetcher::new(cache, link.upstream.clone(), seed.rotate_left(31));
         let cleanup_task = tokio::spawn(fetcher.clone().delete_unused());
         let cores = config.executor.cores.unwrap_or_else(machine::cores);
+        let outputs = Outputs::new(config, &folder.spool, fetcher.clone());
         let host = Host {
+            outputs: outputs.clone(),
             spool: folder.spool.clone(),
             slots: Arc::clone(&slots),
             gpus: gpus.into(),
@@ -131,6 +134,8 @@ impl Agent {
             health,
             _report_task: AbortOnDropHandle::new(report_task),
             _cleanup_task: AbortOnDropHandle::new(cleanup_task),
+            _keeper_task: AbortOnDropHandle::new(tokio::spawn(outputs.clone().keep())),
+            outputs,
             is_connected: false,
             was_connected: false,
             must_exit: false,

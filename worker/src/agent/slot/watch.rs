@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 use bonfire_domain::metric::LogLine;
 use bonfire_domain::spec::{AttemptLimits, Millis};
 use bonfire_domain::stacks::{ProcessStack, describe};
+use bonfire_launch::secrets::secrets_of;
 
 use super::cause::KillReason;
 use super::{CurrentAttempt, Limits, SlotEvent, SlotOrder, SlotState};
-use crate::agent::python::stacks::collect_stacks;
+use crate::agent::stacks::collect_stacks;
 use crate::machine::clock;
 use crate::machine::process::memory;
 use crate::machine::process::tree::descendants;
 use crate::protocol::container;
 use crate::protocol::frames::{Begin, ExecutorOrder};
-use crate::protocol::secrets::secrets_of;
 use crate::protocol::spool::work_folder;
 
 /// A process that uses less of a core is waiting.

@@ -14,12 +14,13 @@ use bonfire_domain::{AttemptId, Slot};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::health::Diagnosis;
+use super::keep::Keeping;
 use super::uploads::Progress;
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::server::BlobServer;
-use crate::agent::keep::FilesToKeep;
-use crate::agent::load::{DataFiles, LoadProgress, TrialFolder};
+use crate::agent::load::{DataFiles, LoadProgress};
+use crate::agent::outputs::TrialFolder;
 use crate::agent::slot::Limits;
 use crate::protocol::ends::lost_checkpoint;
 use crate::protocol::frames::WrittenCheckpoint;
@@ -31,7 +32,7 @@ const NO_SPACE_VALID: Duration = Duration::from_secs(3);
 pub(super) struct ActiveAttempt {
     pub(super) id: AttemptId,
     pub(super) limits: Limits,
-    /// The folder for its temporary files. `None` if it writes none.
+    /// The folder for its temporary files. `None` if it writes none, or if `folder` looks after them.
     pub(super) spool: Option<PathBuf>,
     /// The task that downloads its files. Set until the executor gets the order to begin.
     pub(super) loading: Option<AbortOnDropHandle<()>>,
@@ -40,7 +41,7 @@ pub(super) struct ActiveAttempt {
     pub(super) pins: Vec<Pin>,
     /// Downloads its rows, if they are read in pieces.
     pub(super) blob_server: Option<BlobServer>,
-    /// Has the working directory of its program, which is deleted with it.
+    /// Has the working directory of its program. Set until the outputs are stored.
     pub(super) folder: Option<TrialFolder>,
     /// Lets its program read `data.files`.
     pub(super) data_files: Option<DataFiles>,
@@ -48,10 +49,8 @@ pub(super) struct ActiveAttempt {
     pub(super) uploads: VecDeque<WrittenCheckpoint>,
     pub(super) uploading: Option<(WrittenCheckpoint, AbortOnDropHandle<()>)>,
     pub(super) progress: Progress,
-    /// The files that its program writes. Set until their upload starts.
-    pub(super) keep: Option<FilesToKeep>,
-    /// The same with the task that uploads them.
-    pub(super) keeping: Option<(FilesToKeep, AbortOnDropHandle<()>)>,
+    /// Set while the outputs of its program are stored.
+    pub(super) keeping: Option<Keeping>,
     /// Its GPUs, such as `cuda:0`.
     pub(super) devices: Vec<String>,
     /// The epoch of its last metric.
@@ -89,7 +88,6 @@ impl ActiveAttempt {
             uploads: VecDeque::new(),
             uploading: None,
             progress: Progress::default(),
-            keep: None,
             keeping: None,
             devices: Vec::new(),
             epoch: 0.0,

@@ -137,9 +137,6 @@ impl SlotSupervisors {
             ) => {
                 if let Some(attempt) = self.attempt(slot, id) {
                     attempt.retention.add_evaluation(step, &metrics);
-                    if let Some(keep) = &mut attempt.keep {
-                        keep.large.add_value(value);
-                    }
                 }
                 let metrics = metrics.into_iter().collect();
                 let event = WorkerEvent::evaluation(id, (step, epoch), value, metrics, replaces);

@@ -1,16 +1,27 @@
 //! The last step of a program's attempt: the upload of the files that it has written.
 
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::fault::{AttemptEnd, Failure};
 use bonfire_domain::metric::LogLine;
 use bonfire_domain::order::WorkerEvent;
-use bonfire_domain::session::SessionInput;
+use bonfire_domain::reason::FILLED_DISK;
+use bonfire_domain::session::{Session, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
+use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::attempt::event_input;
 use super::{SlotSupervisors, TaskResult};
-use crate::agent::keep::KeptFiles;
+use crate::agent::outputs::{Filler, Report};
 use crate::machine::clock;
+
+/// The task that stores the outputs of an attempt.
+pub(super) struct Keeping {
+    _task: AbortOnDropHandle<()>,
+    /// Tells the task that the coordinator has all events of the attempt.
+    acknowledged: Option<oneshot::Sender<()>>,
+    /// The number of an event that the coordinator did not have at the last look.
+    awaited: Option<u64>,
+}
 
 impl SlotSupervisors {
     /// Starts the upload if the slot's attempt has ended, and its checkpoints are uploaded.
@@ -21,20 +32,58 @@ impl SlotSupervisors {
         };
         let is_due =
             attempt.end.is_some() && attempt.uploading.is_none() && attempt.uploads.is_empty();
-        let Some(mut files) = attempt.keep.take_if(|_| is_due) else {
+        let Some(mut own) = attempt.folder.take_if(|_| is_due) else {
             return;
         };
-        files.stored_steps = attempt.published.iter().map(|c| c.step).collect();
-        files.has_failed |= matches!(attempt.end, Some(AttemptEnd::Failed { .. }));
-        let fetcher = attempt.progress.next_upload(&self.loader.fetcher, 0);
-        let (id, results) = (attempt.id, self.results.clone());
-        let upload = files.clone();
+        let (record, end) = (&mut own.folder.record, &attempt.end);
+        record.has_failed =
+            attempt.progress.misses_member || matches!(end, Some(AttemptEnd::Failed { .. }));
+        let error = match end {
+            Some(AttemptEnd::Failed {
+                failure: Failure::Command,
+                detail,
+            }) => Some(detail.clone()),
+            _ => None,
+        };
+        // After an error of the program itself, the executor has still handed over all checkpoints.
+        let is_broken =
+            error.is_none() && matches!(end, Some(AttemptEnd::Failed { .. } | AttemptEnd::Lost(_)));
+        record.is_cut_short = is_broken || attempt.progress.is_cut_short();
+        if let Some(writer) = &mut record.writer {
+            writer.has_finished = *end == Some(AttemptEnd::Reached);
+        }
+        let mut outputs = self.outputs.clone();
+        outputs.fetcher = attempt.progress.next_upload(&outputs.fetcher, 0);
+        let (id, results, (acknowledged, is_acknowledged)) =
+            (attempt.id, self.results.clone(), oneshot::channel());
         let task = tokio::spawn(async move {
-            let kept = upload.upload(&fetcher).await;
+            let kept = outputs.end(own, error, is_acknowledged).await;
             // Fails only if the agent has ended.
             let _ = results.send(TaskResult::Kept { slot, id, kept }).await;
         });
-        attempt.keeping = Some((files, AbortOnDropHandle::new(task)));
+        attempt.keeping = Some(Keeping {
+            _task: AbortOnDropHandle::new(task),
+            acknowledged: Some(acknowledged),
+            awaited: None,
+        });
+    }
+
+    /// Lets the uploads begin whose attempts have no unacknowledged events.
+    pub(in crate::agent) fn note_acknowledged(&mut self, session: &Session) {
+        for attempt in self.supervisors.iter_mut().flat_map(|one| &mut one.attempt) {
+            if let Some(keeping) = attempt
+                .keeping
+                .as_mut()
+                .filter(|keeping| keeping.acknowledged.is_some())
+            {
+                keeping.awaited = session.unacknowledged_of(attempt.id, keeping.awaited);
+                if let Some(acknowledged) =
+                    keeping.acknowledged.take_if(|_| keeping.awaited.is_none())
+                {
+                    let _ = acknowledged.send(()); // a task without outputs does not wait for it
+                }
+            }
+        }
     }
 
     /// Another member of an attempt has failed.
@@ -45,9 +94,6 @@ impl SlotSupervisors {
             .filter_map(|s| s.attempt.as_mut());
         for attempt in attempts.filter(|a| a.id == id) {
             attempt.progress.misses_member = true;
-            if let Some(files) = &mut attempt.keep {
-                files.has_failed = true;
-            }
         }
     }
 
@@ -55,20 +101,33 @@ impl SlotSupervisors {
         &mut self,
         slot: Slot,
         id: AttemptId,
-        kept: KeptFiles,
+        kept: Report,
     ) -> Vec<SessionInput> {
         let Some(attempt) = self.attempt(slot, id) else {
             return vec![];
         };
         attempt.keeping = None;
+        if let Some(AttemptEnd::Failed { failure, detail }) = &mut attempt.end {
+            match kept.filler {
+                Some(Filler::Itself) => {
+                    let after_code = detail.find(':').unwrap_or(detail.len());
+                    detail.insert_str(after_code, &format!(": {FILLED_DISK}"));
+                }
+                Some(Filler::Others) => {
+                    *failure = Failure::Io;
+                    *detail = format!("other files have filled the worker's disk: {detail}");
+                }
+                None => {}
+            }
+        }
         let prefix = attempt.log_prefix.clone();
         for message in kept.messages {
             let (time, text) = (clock::wall(), format!("{prefix}{message}"));
             self.reports
                 .with(|reports| reports.add_log(id, LogLine { time, text }));
         }
-        let is_empty = kept.files.is_empty() && kept.lost.is_empty();
-        let event = WorkerEvent::kept(id, kept.files, kept.large, kept.lost);
+        let is_empty = kept.undelivered.is_empty();
+        let event = WorkerEvent::kept(id, Vec::new(), Vec::new(), kept.undelivered);
         let event = (!is_empty).then(|| event_input(slot, event));
         event.into_iter().chain(self.advance(slot)).collect()
     }

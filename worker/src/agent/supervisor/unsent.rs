@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::fault::{AttemptEnd, LostCause};
+use bonfire_domain::outputs::Writer;
+use bonfire_domain::search::Goal;
 use bonfire_domain::session::SessionInput;
 use bonfire_domain::{AttemptId, Slot};
 use serde::{Deserialize, Serialize};
@@ -12,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::SlotSupervisors;
 use super::attempt::ActiveAttempt;
 use super::health::Diagnosis;
-use crate::agent::keep::FilesToKeep;
+use crate::agent::outputs::{Folder, TrialFolder, own_trial_folder};
 use crate::protocol::frames::WrittenCheckpoint;
 
 /// An attempt whose end is not reported yet. See [`ActiveAttempt`] for the fields.
@@ -22,12 +24,33 @@ pub(in crate::agent) struct UnsentAttempt {
     pub id: AttemptId,
     spool: Option<PathBuf>,
     uploads: Vec<WrittenCheckpoint>,
-    keep: Option<FilesToKeep>,
+    keep: Option<ReleasedKeep>,
     published: Vec<Checkpoint>,
     late_values: BTreeMap<u64, f64>,
     lost_checkpoint: Option<String>,
     log_prefix: String,
     end: AttemptEnd,
+}
+
+/// What version 0.3.0 has written in place of the record of a folder. Only the fields with a comment are still read.
+#[derive(Serialize, Deserialize)]
+struct ReleasedKeep {
+    /// The attempt's folder.
+    spool: PathBuf,
+    /// `keep` in the spec.
+    patterns: Option<Vec<String>>,
+    large: ReleasedLarge,
+    prefix: String,
+    /// `secrets` in the spec.
+    secrets: Vec<String>,
+    end: (Vec<u64>, bool, bool),
+}
+
+#[derive(Serialize, Deserialize)]
+enum ReleasedLarge {
+    Never,
+    From(Goal, f64),
+    Keep,
 }
 
 impl SlotSupervisors {
@@ -42,14 +65,13 @@ impl SlotSupervisors {
         let attempts = slots.filter_map(|(slot, one)| Some((slot, one.attempt.as_ref()?)));
         let describe = |(slot, attempt): (Slot, &ActiveAttempt)| {
             let uploading = attempt.uploading.iter().map(|(written, _)| written);
-            let keeping = attempt.keeping.as_ref().map(|(files, _)| files);
             let lost = AttemptEnd::Lost(LostCause::WorkerGone);
             UnsentAttempt {
                 slot,
                 id: attempt.id,
                 spool: attempt.spool.clone(),
                 uploads: uploading.chain(&attempt.uploads).cloned().collect(),
-                keep: keeping.or(attempt.keep.as_ref()).cloned(),
+                keep: None,
                 published: attempt.published.clone(),
                 late_values: attempt.late_values.clone(),
                 lost_checkpoint: attempt.progress.lost_checkpoint.clone(),
@@ -60,18 +82,30 @@ impl SlotSupervisors {
         attempts.map(describe).collect()
     }
 
-    /// Keeps the working directories of the attempts from being deleted when the worker ends.
-    pub(in crate::agent) fn leave_folders(&mut self) {
-        let attempts = self.supervisors.iter_mut().flat_map(|one| &mut one.attempt);
-        attempts.for_each(|attempt| std::mem::forget(attempt.folder.take()));
-    }
-
     /// Starts the uploads of an attempt of an earlier process. Its end is reported after them.
     pub(in crate::agent) fn adopt(&mut self, unsent: UnsentAttempt) -> Vec<SessionInput> {
+        let of_release = |keep: ReleasedKeep| {
+            let writer = Writer {
+                id: unsent.id,
+                trial: None,
+                has_finished: false,
+            };
+            let record = self
+                .outputs
+                .record(writer, &keep.spool, keep.patterns, keep.secrets);
+            let folder = Folder::new(&own_trial_folder(&keep.spool)?, record);
+            // Without the record, another restart would find a folder of an unknown trial, and only set it aside.
+            let _ = folder.write_record();
+            Some(folder)
+        };
+        let folder = self
+            .outputs
+            .folder_of(unsent.id)
+            .or_else(|| of_release(unsent.keep?));
         let mut attempt = ActiveAttempt {
-            spool: unsent.spool,
+            spool: unsent.spool.filter(|_| folder.is_none()),
             uploads: unsent.uploads.into(),
-            keep: unsent.keep,
+            folder: folder.map(|folder| TrialFolder { folder, lock: None }),
             published: unsent.published,
             late_values: unsent.late_values,
             end: Some(unsent.end),

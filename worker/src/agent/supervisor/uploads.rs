@@ -65,6 +65,14 @@ impl Progress {
         }
     }
 
+    /// Whether checkpoints may not have reached the fleet.
+    pub fn is_cut_short(&self) -> bool {
+        self.is_overdue
+            || self.misses_member
+            || self.lost_checkpoint.is_some()
+            || self.lost_part.is_some()
+    }
+
     /// A fetcher for the next upload, which counts its bytes.
     pub fn next_upload(&mut self, fetcher: &BlobFetcher, bytes: u64) -> BlobFetcher {
         self.left_bytes = Arc::new(AtomicU64::new(bytes));
@@ -78,7 +86,7 @@ impl ActiveAttempt {
     /// Set if its work has ended some time ago, and it only stores what is left.
     pub(super) fn last_uploads(&self) -> Option<Uploading> {
         // A built-in model also stores while it trains.
-        let is_last = self.keep.is_some() || self.progress.is_ordered_to_end;
+        let is_last = self.folder.is_some() || self.progress.is_ordered_to_end;
         let has_ended = self.end.is_some() || (self.progress.storing > 0 && is_last);
         let is_long = self.progress.since?.elapsed() >= SHOWN_AFTER;
         let only_waits =
@@ -96,12 +104,9 @@ impl ActiveAttempt {
         own * u64::from(is_uploading) + waiting + self.progress.shared_left_bytes
     }
 
-    /// Whether it saves or reads its files, and waits neither for the fleet nor for space.
+    /// Whether it saves, and waits neither for the fleet nor for space.
     fn is_working(&self) -> bool {
-        let has_work = match self.end {
-            None => self.keep.is_some() || self.progress.storing > 0,
-            Some(_) => self.keeping.is_some(),
-        };
+        let has_work = self.end.is_none() && (self.folder.is_some() || self.progress.storing > 0);
         has_work && self.uploading.is_none() && self.left_bytes() == 0 && !self.needs_disk()
     }
 }
@@ -148,9 +153,9 @@ impl SlotSupervisors {
             attempt.progress.lost_checkpoint = Some(note);
             send_order(orders, slot, SlotOrder::Discard);
         }
-        // Their files would be uploaded instead.
-        if let Some(keep) = &mut attempt.keep {
-            keep.is_discarded = true;
+        // After a cancel, their files are not stored either.
+        if let Some(own) = &mut attempt.folder {
+            own.folder.record.is_discarded = true;
         }
         self.advance(slot)
     }

@@ -61,8 +61,12 @@ impl Run<'_> {
             self.wait_for_children(stop, &status, &mut writing);
         }
         let _storing = self.trial.outbox.storing();
-        let home = &self.started.folder.home;
-        if let Some(text) = warn_of_lost_files(home, self.started.child.container_root()) {
+        if let Some(text) = self
+            .started
+            .child
+            .container_root()
+            .and_then(warn_of_lost_files)
+        {
             self.trial.outbox.warn("lost-files", &text);
         }
         self.started.child.kill_rest();

@@ -6,11 +6,12 @@ use std::os::unix::fs::symlink;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use bonfire_launch::files::remove;
 use serde::{Deserialize, Serialize};
 
 use crate::executor::checkpoint_files::{FILES_PART, PartReader};
 use crate::protocol::frames::{LocalBlob, LocalCheckpoint};
-use crate::protocol::spool::{guest_lock, metrics_file, work_folder};
+use crate::protocol::spool::{HOME, SAVES, SHARDS, guest_lock, metrics_file, work_folder};
 
 /// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. Its files become further parts of the checkpoint, and are restored
 /// to the same paths in the working directory.
@@ -91,28 +92,22 @@ pub(super) struct Folder {
 }
 
 impl Folder {
-    /// Creates empty folders. `trial_dir`: the one for the working directory.
+    /// Creates empty folders. `trial_dir`: the one for the working directory. The agent has moved earlier files away.
     pub fn make(spool: &Path, trial_dir: &Path) -> io::Result<Folder> {
-        // Before a restart, an attempt with the same number may have left files.
-        remove(spool)?;
         let folder = Folder {
             work: work_folder(trial_dir),
             params: spool.join("params.json"),
             metrics: metrics_file(spool),
             stop: spool.join("stop"),
-            saves: spool.join("saves"),
-            shards: spool.join("shards"),
+            saves: spool.join(SAVES),
+            shards: spool.join(SHARDS),
             data: spool.join("data"),
             error: spool.join("error.json"),
-            home: spool.join("home"),
+            home: spool.join(HOME),
             spool: spool.to_owned(),
             guest_lock: None,
         };
         fs::create_dir_all(&folder.saves)?;
-        if trial_dir.exists() {
-            // The agent could not delete all files of the last attempt, for example those of another user in a container.
-            fs::rename(trial_dir, spool.join("undeleted"))?;
-        }
         fs::create_dir_all(&folder.work)?;
         symlink(&folder.work, work_folder(spool))?;
         File::create(guest_lock(trial_dir))?;
@@ -221,14 +216,6 @@ fn move_into(from: &Path, to: &Path) -> io::Result<()> {
     entries
         .iter()
         .try_for_each(|entry| move_into(&entry.path(), &to.join(entry.file_name())))
-}
-
-/// Deletes a folder, if it exists.
-pub(super) fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 /// Unpacks a program's archive.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::Point;
 use bonfire_domain::spec::{Program, Spec};
+use bonfire_launch::secrets::redact;
 use nix::sys::prctl::{set_child_subreaper, set_pdeathsig};
 use nix::sys::signal::Signal;
 
@@ -36,7 +37,6 @@ use crate::machine::clock;
 use crate::machine::process::tree::kill_descendants;
 use crate::protocol::ends::before_uploads;
 use crate::protocol::frames::LocalProgram;
-use crate::protocol::secrets::redact;
 use crate::protocol::spool::note_checkpoint;
 
 pub use self::start::preloader::{IDLE_MAX, Preloader};

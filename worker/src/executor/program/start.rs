@@ -10,7 +10,6 @@ pub(super) mod group;
 mod habits;
 pub(super) mod preloader;
 mod torchrun;
-mod variables;
 
 use std::fs::File;
 use std::io;
@@ -19,6 +18,11 @@ use std::process::Command;
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{PrintedMetrics, Program, Spec, Torchrun};
+use bonfire_launch::ports::PortClaim;
+use bonfire_launch::secrets::secrets_of;
+use bonfire_launch::variables::METRICS;
+use bonfire_launch::variables::Variables;
+use bonfire_launch::variables::worker_variables;
 use nix::sys::signal::Signal;
 
 use self::affinity::Cores;
@@ -27,7 +31,6 @@ use self::child::{Child, decide_end};
 use self::container::Launcher;
 use self::environment::Environment;
 use self::preloader::Preloader;
-use self::variables::Variables;
 use super::folder::{Folder, Origin};
 use super::report::log::OnWait;
 use super::report::printed::Printed;
@@ -40,13 +43,9 @@ use super::team::machines::Machine;
 use super::team::{Phase, Team};
 use super::{READ_INTERVAL, io_failed};
 use crate::executor::trial::Trial;
-use crate::machine::ports::PortClaim;
 use crate::machine::process::tree::kill_descendants;
-use crate::machine::process::worker_variables;
 use crate::protocol::frames::LocalProgram;
 use crate::protocol::launch::SAME_BINARY;
-use crate::protocol::leftovers::METRICS;
-use crate::protocol::secrets::secrets_of;
 
 pub(super) use self::container::warn_of_lost_files;
 

@@ -8,13 +8,13 @@ use super::relay::{PROMPT, SHELLS};
 
 /// A younger process has not delayed anything by much. Linux has 100 ticks in a second.
 const AGE_TICKS_MIN: u64 = 25;
-/// While `observe.py` watches the output, it keeps its own file open: twice if the output has a buffer that it cannot reach.
+/// While `bonfire_observe.py` watches the output, it keeps its own file open: twice if the output has a buffer that it cannot reach.
 const MARK: &str = "bonfire_observe.py";
 
 pub enum Buffer {
     /// A process of this name may have one.
     Possible(String),
-    /// Python runs without `observe.py`. It is unbuffered, unless the script has changed that.
+    /// Python runs without `bonfire_observe.py`. It is unbuffered, unless the script has changed that.
     Unobserved,
 }
 

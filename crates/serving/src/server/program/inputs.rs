@@ -8,7 +8,7 @@ use bonfire_client::text::exact;
 use bonfire_client::{Error, Reporter};
 use bonfire_domain::description::ModelDescription;
 use bonfire_domain::spec::Program;
-use bonfire_worker::protocol::secrets::has_secret;
+use bonfire_launch::secrets::has_secret;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

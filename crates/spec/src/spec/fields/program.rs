@@ -62,7 +62,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "keep",
         TEXTS,
-        "files that the program writes and that become artifacts of the trial, as patterns like those in .gitignore; at most 1,000 files and 10 GB. Default: the newest files, at most 100 and 100 MB; the best trial has the higher limits",
+        "files that the program writes and that become artifacts of the trial, as patterns like those in .gitignore; its other files are deleted. Default: all files; a trial that the search has beaten keeps 100 files and 100 MB",
         accessors!(program?.keep),
     ),
     Field::custom(

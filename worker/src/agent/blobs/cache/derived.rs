@@ -7,10 +7,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::Digest;
+use bonfire_launch::files::remove_all;
 
 use super::{Cache, digest_of};
 use crate::machine;
-use crate::machine::disk::remove_all;
 
 /// The file in a folder that says how many bytes the folder counts for, so that nobody has to add them up.
 const SIZE_FILE: &str = "bytes";

@@ -107,7 +107,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::machine::disk::remove_all;
+    use bonfire_launch::files::remove_all;
 
     /// `change` gets a folder with the file `a`.
     #[track_caller]

@@ -17,6 +17,8 @@ struct Bar<'a> {
     name: &'a str,
     count: &'a str,
     total: &'a str,
+    /// The place after each of the two brackets.
+    start: usize,
     end: usize,
 }
 
@@ -40,6 +42,7 @@ fn parse(text: &str) -> Option<Bar<'_>> {
         name,
         count,
         total,
+        start,
         end,
     })
 }
@@ -86,6 +89,13 @@ impl States {
 
 pub fn is_bar(text: &str) -> bool {
     parse(text).is_some()
+}
+
+/// The text of a line before `place`, without the speed of a bar. That has other words on a slower machine: `1.1it/s` becomes `1.2s/it`.
+pub fn without_speed(line: &str, place: usize) -> String {
+    let before = &line[..place];
+    let speed = parse(line).and_then(|bar| line[bar.start..bar.end - 1].split(", ").nth(1));
+    speed.map_or_else(|| before.to_owned(), |speed| before.replacen(speed, "", 1))
 }
 
 /// Whether a text is from [`States`], and not a line.

@@ -36,7 +36,7 @@ pub struct Checks {
     from_zero: bool,
     /// Set if the program continues from a checkpoint.
     anew: Option<Anew>,
-    /// Whether `observe.py` has seen a step of an optimiser, and so would have seen its old learning rate.
+    /// Whether `bonfire_observe.py` has seen a step of an optimiser, and so would have seen its old learning rate.
     has_optimizer: bool,
     /// Number of values of the objective.
     values: u64,
@@ -210,7 +210,7 @@ impl Run<'_> {
         }
     }
 
-    /// For programs that `observe.py` cannot judge.
+    /// For programs that `bonfire_observe.py` cannot judge.
     fn check_rate(&mut self) {
         let is_confirmed = |rate: f64| {
             let mut reported = self.reported.last_values.iter();

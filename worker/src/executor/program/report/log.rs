@@ -1,23 +1,21 @@
 //! Writes a program's output to the trial's log, without secrets. Also returns the last lines, for the description of a failure.
 
-use std::collections::VecDeque;
+mod budget;
+
 use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::thread::JoinHandle;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
+use bonfire_launch::secrets::redact;
 use nix::poll::{PollFd, PollFlags, poll};
 
+use self::budget::Budget;
 use super::bars::States;
-use crate::protocol::secrets::redact;
 
 /// Longer lines are split.
 const LINE_BYTES_MAX: usize = 64 << 10;
-/// Output up to this size is logged at once. Of the rest, only the last lines are logged, at the end.
-const LIVE_BYTES_MAX: u64 = 16 << 20;
-/// Maximum number of lines that are logged at the end.
-const TAIL_LINES: usize = 1_000;
 /// The pipe is looked at this often. Twice as long without a look is a stall.
 const LOOK_MS: u16 = 50;
 
@@ -35,7 +33,7 @@ pub enum Wait {
 
 pub type OnWait = Box<dyn Fn(Wait) + Send>;
 
-/// A pipe that notices when it is not read: the machine is busy, or the log cannot be passed on.
+/// A pipe that notices when it is not read: the machine is busy, or the log cannot be passed on. A read waits for one look.
 struct TimedPipe {
     pipe: PipeReader,
     last_look: Duration,
@@ -51,18 +49,16 @@ fn clock() -> Duration {
 
 impl Read for TimedPipe {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let ready = poll(
-                &mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)],
-                LOOK_MS,
-            );
-            let before = std::mem::replace(&mut self.last_look, clock());
-            if self.last_look > before + 2 * Duration::from_millis(LOOK_MS.into()) {
-                (self.on_wait)(Wait::Stall(before..self.last_look));
-            }
-            if ready != Ok(0) {
-                break;
-            }
+        let ready = poll(
+            &mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)],
+            LOOK_MS,
+        );
+        let before = std::mem::replace(&mut self.last_look, clock());
+        if self.last_look > before + 2 * Duration::from_millis(LOOK_MS.into()) {
+            (self.on_wait)(Wait::Stall(before..self.last_look));
+        }
+        if ready == Ok(0) {
+            return Err(io::ErrorKind::WouldBlock.into());
         }
         let count = self.pipe.read(buffer)?;
         if self.last_look > self.last_read + BLOCK_PAUSE_MAX {
@@ -102,12 +98,16 @@ impl Log {
         let thread = std::thread::Builder::new().name("log".into());
         let thread = thread.spawn(move || {
             let mut pipe = BufReader::new(pipe);
-            let mut lines = Lines::default();
+            let mut lines = Budget::new(Instant::now(), print);
             let (mut line, mut states) = (Vec::new(), States::default());
             let secret_bytes_max = secrets.iter().map(String::len).max().unwrap_or(0);
             loop {
                 // Progress bars may print for a long time without a line break.
-                let bytes = pipe.fill_buf().unwrap_or_default();
+                lines.tick(Instant::now(), || unfinished(&line, &secrets));
+                let bytes = match pipe.fill_buf() {
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
+                    read => read.unwrap_or_default(),
+                };
                 let line_end = bytes.iter().position(|byte| *byte == b'\n');
                 let count = line_end.map_or(bytes.len(), |end| end + 1);
                 line.extend_from_slice(&bytes[..count]);
@@ -132,7 +132,7 @@ impl Log {
                     if !(is_incomplete && states.is_passed) {
                         on_line(last_shown(&text).trim_end_matches('\r'));
                     }
-                    lines.add(last_shown(&text).to_owned());
+                    lines.add(last_shown(&text).to_owned(), Instant::now());
                 }
                 if count == 0 {
                     return lines.finish();
@@ -149,49 +149,22 @@ impl Log {
     }
 }
 
-#[derive(Default)]
-struct Lines {
-    /// Size of the lines that were logged at once.
-    logged_bytes: u64,
-    /// Number of lines that were not logged, because the log is too long.
-    unlogged: u64,
-    /// The latest lines, logged or not.
-    tail: VecDeque<String>,
-}
-
-impl Lines {
-    fn add(&mut self, line: String) {
-        if self.logged_bytes < LIVE_BYTES_MAX {
-            self.logged_bytes += line.len() as u64;
-            print(&line);
-        } else {
-            self.unlogged += 1;
-        }
-        if self.tail.len() == TAIL_LINES {
-            self.tail.pop_front();
-        }
-        self.tail.push_back(line);
-    }
-
-    fn finish(self) -> Vec<String> {
-        let unlogged = usize::try_from(self.unlogged).unwrap_or(usize::MAX);
-        let logged_now = unlogged.min(self.tail.len());
-        if unlogged > logged_now {
-            print(&format!("[{} lines left out]\n", unlogged - logged_now));
-        }
-        let from = self.tail.len() - logged_now;
-        self.tail.range(from..).for_each(|line| print(line));
-        if self.tail.back().is_some_and(|line| !line.ends_with('\n')) {
-            print("\n"); // so that the next message of the executor begins a new line
-        }
-        let last = self.tail.iter().map(|line| line.trim_end().to_owned());
-        last.filter(|line| !line.is_empty()).collect()
-    }
-}
-
 fn print(line: &str) {
     // Fails only if the agent is gone.
     let _ = io::stderr().write_all(line.as_bytes());
+}
+
+/// What a terminal shows of a line that has not ended, without secrets, and without an end that may be the start of one.
+fn unfinished(line: &[u8], secrets: &[String]) -> String {
+    let text = redact(&String::from_utf8_lossy(line), secrets);
+    let text = last_shown(&text);
+    let starts = secrets
+        .iter()
+        .flat_map(|secret| (1..secret.len()).filter_map(|end| secret.get(..end)));
+    let cut = starts
+        .filter_map(|start| text.strip_suffix(start))
+        .min_by_key(|rest| rest.len());
+    cut.unwrap_or(text).trim_end().to_owned()
 }
 
 /// What a terminal shows of a line in the end. Progress bars overwrite what they have printed before, and the log cuts long lines.
@@ -250,6 +223,12 @@ mod tests {
             "loss 0.5\r\n"
         );
         assert_eq!(last_shown("loss 0.5\n"), "loss 0.5\n");
+    }
+
+    #[test]
+    fn an_unfinished_line_shows_no_part_of_a_secret() {
+        let shown = unfinished(b"\r10 %\r20 % hunter2 hunt", &["hunter2".to_owned()]);
+        assert_eq!(shown, "20 % ***");
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub enum Note {
     FromZero(bool),
     /// It has opened this event file.
     EventFile(PathBuf),
-    /// Whether an optimiser has made a step while `observe.py` was watching.
+    /// Whether an optimiser has made a step while `bonfire_observe.py` was watching.
     Optimizer(bool),
     /// Its last printed line with the objective, if that looks like a summary.
     Summary(Option<String>),

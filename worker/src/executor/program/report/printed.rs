@@ -9,7 +9,7 @@ use bonfire_domain::order::FirstEpoch;
 use bonfire_domain::spec::PrintedMetrics;
 use serde_json::{Map, Value, json};
 
-use super::bars::{Bars, is_bar, is_state};
+use super::bars::{Bars, is_bar, is_state, without_speed};
 use super::counting::{Counting, OF_TRAINER};
 use super::summary::Summary;
 
@@ -142,9 +142,10 @@ impl Printed {
         }
         if let Some(objective) = objective {
             let number = |name| self.position.get(name).and_then(Value::as_f64);
-            let (before, place) = (&line[..objective.start], (number("epoch"), number("step")));
+            let before = without_speed(line, objective.start);
+            let place = (number("epoch"), number("step"));
             let value = value_of(&line[objective]).as_f64();
-            if let Some(found) = self.summary.add(line, before, value, place) {
+            if let Some(found) = self.summary.add(line, &before, value, place) {
                 lines += &format!("{}\n", json!({ "bonfire": { "summary": found } }));
             }
         }
@@ -288,6 +289,23 @@ mod tests {
             let epoch = |line| serde_json::from_str::<Value>(line).unwrap()["epoch"].as_f64();
             let found: Vec<f64> = lines.lines().filter_map(epoch).collect();
             assert_eq!(found, expected, "{output}");
+        }
+    }
+
+    #[test]
+    fn a_last_epoch_at_another_speed_is_no_summary() {
+        for (usual, name, last, is_summary) in [
+            (" 1.10it/s", "", " 1.02s/it", false),
+            (" 1.02s/ epochs", "", " 1.10 epochs/s", false),
+            (" 1.10it/s", "test:", " 1.10it/s", true),
+        ] {
+            let mut printed = printed(&[("loss", r"loss=(\d+)")], FirstEpoch::One);
+            let bars = [("", usual, 9), ("", usual, 3), (name, last, 5)];
+            let lines = bars.map(|(name, speed, loss)| {
+                format!("{name} 75%|###| 3/4 [00:03<00:01, {speed}, loss={loss}]\n")
+            });
+            let lines: String = lines.iter().filter_map(|line| printed.read(line)).collect();
+            assert_eq!(lines.contains("summary"), is_summary, "{lines}");
         }
     }
 

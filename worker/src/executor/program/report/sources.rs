@@ -14,7 +14,7 @@ use super::tensorboard::EventFiles;
 use crate::executor::program::folder::Folder;
 use crate::executor::trial::Trial;
 
-/// Environment variable that tells `observe.py` what to observe.
+/// Environment variable that tells `bonfire_observe.py` what to observe.
 const OBSERVE: &str = "BONFIRE_OBSERVE";
 /// How far the times of files may lag behind the clock.
 const FILE_TICK: Duration = Duration::from_millis(10);

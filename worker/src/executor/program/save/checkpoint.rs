@@ -15,6 +15,7 @@ use crate::executor::checkpoint_files::{self, FILES_PART};
 use crate::executor::outbox::Outbox;
 use crate::executor::trial::{Position, Trial};
 use crate::protocol::frames::{ExecutorMessage, WrittenCheckpoint};
+use crate::protocol::spool::{CHUNKS_PREFIX, PackedCheckpoint, note_packed};
 
 /// Maximum number of large files that get a part of their own. Each part begins with small chunks, and 2 TiB must not have too many.
 const OWN_PARTS_MAX: usize = 1_000;
@@ -53,7 +54,7 @@ impl PendingCheckpoint {
         PendingCheckpoint {
             id: trial.id(),
             manifest,
-            dir: trial.begin.spool.join(format!("checkpoint-{number}")),
+            dir: trial.begin.spool.join(format!("{CHUNKS_PREFIX}{number}")),
             outbox: trial.outbox.clone(),
             on_full_disk: Box::new(trial.full_disk_handler(at.step)),
         }
@@ -118,6 +119,17 @@ impl PendingCheckpoint {
     }
 
     fn report(self, manifest: BlobRef, chunks: Vec<BlobRef>, are_chunks_uploaded: bool) {
+        if let Some((spool, folder)) = self.dir.parent().zip(self.dir.file_name()) {
+            let (folder, step) = (folder.into(), self.manifest.step);
+            note_packed(
+                spool,
+                &PackedCheckpoint {
+                    folder,
+                    step,
+                    manifest,
+                },
+            );
+        }
         let written = WrittenCheckpoint {
             id: self.id,
             step: self.manifest.step,

@@ -16,12 +16,13 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
 use bonfire_collective::{Group, GroupError};
+use bonfire_launch::files::remove;
 
 use self::offer::{Agreed, Offer, agree};
 use self::waiting::{Key, Waiting};
 use super::checkpoint::{PendingCheckpoint, append};
 use crate::executor::outbox::Outbox;
-use crate::executor::program::folder::{BESIDE, copy, remove};
+use crate::executor::program::folder::{BESIDE, copy};
 use crate::executor::program::report::metrics::Shard;
 use crate::executor::trial::Trial;
 use crate::protocol::ends::lost_checkpoint;

@@ -39,7 +39,7 @@ use crate::executor::trial::Trial;
 use crate::machine::process::buffer::Trainer;
 use crate::machine::process::tree::descendants;
 use crate::protocol::container;
-use crate::protocol::spool::note_checkpoint;
+use crate::protocol::spool::{note_checkpoint, note_source};
 
 pub use self::evaluations::{Doubt, Evaluation, Place};
 pub use self::others::serve;
@@ -414,6 +414,7 @@ impl Watch {
             is_best = true;
         }
         let parts = self.progress.last_parts().to_vec();
+        parts.iter().for_each(|part| note_source(&self.spool, part));
         let has_all = |folder: &&Path| parts.iter().all(|part| part.starts_with(folder));
         let parent = path.ancestors().find(has_all).filter(|_| parts.len() > 1);
         let origin = Origin {

@@ -10,9 +10,10 @@ use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
 use bonfire_domain::Digest;
+use bonfire_launch::files::remove;
+use bonfire_launch::variables::Variables;
 
-use super::variables::Variables;
-use crate::executor::program::folder::{copy_file, copy_with, link_file, remove, unpack};
+use crate::executor::program::folder::{copy_file, copy_with, link_file, unpack};
 use crate::machine::pod;
 use crate::protocol::frames::LocalBlob;
 

@@ -14,6 +14,7 @@ use bonfire_domain::ability::DIRECT_UPLOADS;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::order::Peer;
 use bonfire_domain::spec::Torchrun;
+use bonfire_launch::ports::{self, PortClaim, PortRange};
 use serde_json::Value;
 
 use super::torchrun::{self, Nodes};
@@ -23,7 +24,6 @@ use crate::executor::program::team::link::Link;
 use crate::executor::program::{READ_INTERVAL, io_failed};
 use crate::executor::trial::Trial;
 use crate::machine::address::interface_of;
-use crate::machine::ports::{self, PortClaim, PortRange};
 use crate::protocol::frames::MemberInfo;
 
 /// Longer than the leader takes to notice that a worker is lost.

@@ -1,6 +1,6 @@
 //! Starts the trials of a Python function (`bonfire.tune`) as forks of a process that has already imported its modules.
 //!
-//! Each executor has at most one such preloader. It is `python/bonfire/_preload.py`, which comes with the files of the sweep. On its
+//! Each executor has at most one such preloader. It is `python/bonfire/_runner/_preload.py`, which comes with the files of the sweep. On its
 //! standard input, a socket, it gets a line of JSON for each trial, and answers with the id of the trial's process. It forks twice, so that
 //! this process becomes a child of the executor, like any other program.
 
@@ -14,17 +14,18 @@ use std::process::Command;
 use std::time::Duration;
 
 use bonfire_domain::spec::Program;
+use bonfire_launch::files::remove;
+use bonfire_launch::variables::METRICS;
+use bonfire_launch::variables::Variables;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use serde_json::json;
 
-use super::variables::Variables;
 use crate::executor::program::READ_INTERVAL;
-use crate::executor::program::folder::{copy, remove};
+use crate::executor::program::folder::copy;
 use crate::executor::trial::Trial;
 use crate::machine::process::tree;
 use crate::protocol::frames::LocalProgram;
-use crate::protocol::leftovers::METRICS;
 use crate::protocol::spool::{metrics_file, preloader_folder};
 
 /// The folder among a program's files with the function and its values. Only the preloader needs it.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bonfire_collective::Group;
 use bonfire_domain::checkpoint::chunk_bytes;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_launch::files::blob_of;
 use serde::{Deserialize, Serialize};
 
 use super::super::checkpoint::append;
@@ -19,7 +20,6 @@ use super::waiting::Waiting;
 use super::{LocalFiles, different_files, group_error};
 use crate::executor::blob_client::ChunkUpload;
 use crate::executor::program::folder::BESIDE;
-use crate::machine::disk::blob_of;
 use crate::protocol::frames::{BlobSocket, ExecutorMessage};
 
 /// Time between two rounds in which the workers tell each other their states.

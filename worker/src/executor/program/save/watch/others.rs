@@ -18,7 +18,7 @@ use crate::executor::program::folder::Folder;
 use crate::executor::program::team::link::{decode, encode};
 use crate::executor::program::team::{Handle, Service};
 use crate::executor::trial::Trial;
-use crate::protocol::spool::{note_checkpoint, note_saved};
+use crate::protocol::spool::{note_checkpoint, note_saved, note_source};
 
 /// Maximum number of bytes of a file in one answer.
 const PIECE_BYTES: u64 = 4 << 20;
@@ -146,6 +146,7 @@ impl Member {
             let path = self.work.join(path);
             let file = std::fs::metadata(&path);
             if file.is_ok_and(|file| version(&Stamp::of(&file)) == version(saved)) {
+                note_source(&self.spool, &path);
                 note_saved(&self.spool, &path, None);
             }
         }

@@ -29,22 +29,17 @@ const SKIPPED: [&str; 2] = ["site-packages", "__pycache__"];
 const ENTRIES_MAX: usize = 5_000;
 const NAMED_MAX: usize = 3;
 
-/// - `home`: the program's new home folder.
-/// - `root`: that of a container that still runs, and when it was started.
-pub fn warn_of_lost_files(home: &Path, root: Option<(PathBuf, SystemTime)>) -> Option<String> {
-    let in_home = new_files(home, SystemTime::UNIX_EPOCH, |_| false);
-    let mut names: Vec<PathBuf> = in_home.iter().map(|it| Path::new("~").join(it)).collect();
-    if let Some((root, since)) = root {
-        let id = |path: PathBuf| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
-        let is_mounted = |path: &Path| id(root.join(path)) == id(Path::new("/").join(path));
-        let is_skipped = |path: &Path| has_no_results(path) || is_mounted(path);
-        let in_root = new_files(&root, since, is_skipped);
-        names.extend(in_root.iter().map(|it| Path::new("/").join(it)));
-    }
+/// `root`: that of a container that still runs. `since`: when the container was started.
+pub fn warn_of_lost_files((root, since): (PathBuf, SystemTime)) -> Option<String> {
+    let id = |path: PathBuf| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+    let is_mounted = |path: &Path| id(root.join(path)) == id(Path::new("/").join(path));
+    let names = new_files(&root, since, |path| {
+        has_no_results(path) || is_mounted(path)
+    });
     let names = names
         .iter()
         .take(NAMED_MAX)
-        .map(|it| it.display().to_string());
+        .map(|it| format!("/{}", it.display()));
     let names: Vec<String> = names.collect();
     (!names.is_empty()).then(|| {
         format!(

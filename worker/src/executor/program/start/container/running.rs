@@ -10,6 +10,8 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant, SystemTime};
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_launch::container::runtime::Runtime;
+use bonfire_launch::container::{Owner, launcher_folder};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
@@ -17,8 +19,7 @@ use nix::unistd::mkfifo;
 
 use crate::executor::outbox::Outbox;
 use crate::machine::process::tree::{self, CHECK_INTERVAL};
-use crate::protocol::container::{Notes, Owner, is_launcher, launcher_folder, processes};
-use crate::protocol::runtime::Runtime;
+use crate::protocol::container::{Notes, is_launcher, processes};
 
 /// How long the engine may take to start a container. Some storage drivers copy the whole image first.
 const START_MAX: Duration = Duration::from_secs(900);
@@ -275,8 +276,8 @@ mod tests {
     use std::io::{BufRead, BufReader};
     use std::process::Command;
 
-    use super::super::{LAUNCHER, shortened};
     use super::*;
+    use bonfire_launch::container::{LAUNCHER, shortened};
 
     /// Runs the launcher without a container. `act` is called after the first line of the program. Returns that line, and the status.
     fn run(script: &str, act: impl Fn(&mut Running)) -> (String, ExitStatus) {

@@ -9,21 +9,21 @@ use std::process::Command;
 use std::time::Duration;
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_launch::container::Owner;
+use bonfire_launch::container::image::{Image, ImageSource, Images};
+use bonfire_launch::container::paths::{named_paths, warn_of_unmounted};
+use bonfire_launch::container::runtime::Engine;
+use bonfire_launch::container::{Container, options_for_nccl};
+use bonfire_launch::python::python_dir;
+use bonfire_launch::secrets::has_secret;
+use bonfire_launch::variables::METRICS;
+use bonfire_launch::variables::is_of_network;
 
 use super::super::affinity::Cores;
-use super::super::variables::is_of_network;
 use super::super::{Launch, run_to_end};
-use super::image::{Image, ImageSource, Images};
-use super::paths::{named_paths, warn_of_unmounted};
 use super::running::Running;
-use super::{Container, options_for_nccl};
 use crate::executor::program::{READ_INTERVAL, io_failed};
-use crate::protocol::container::Owner;
 use crate::protocol::frames::ExecutorMessage;
-use crate::protocol::leftovers::METRICS;
-use crate::protocol::runtime::Engine;
-use crate::protocol::secrets::has_secret;
-use crate::protocol::spool::python_dir;
 
 /// See [`Running::prepare`].
 pub type Launcher = (Running, (PipeReader, PipeWriter));

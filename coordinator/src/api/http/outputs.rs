@@ -1,0 +1,181 @@
+//! The routes by which workers store the outputs of programs ([`bonfire_domain::outputs`]), and the download of files from manifests.
+
+use std::time::Instant;
+
+use axum::body::Body;
+use axum::extract::{DefaultBodyLimit, FromRef, Path, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{post, put};
+use axum::{Json, Router};
+use bonfire_domain::Digest;
+use bonfire_domain::cluster::{ARTIFACTS_MAX, NOT_KEPT_NOTES_MAX, check_artifact_name};
+use bonfire_domain::command::Command;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::outputs::{Delivery, FILES_MAX, FileSet, Inquiry, Terms};
+use http::{HeaderMap, Method, header};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::asks::command_error;
+use super::blobs::{
+    BlobState, content_response, download_blob, parse_range, range_outside, upload_blob,
+};
+use crate::api::commands::{CommandError, check_blobs_exist};
+use crate::api::context::Context;
+
+/// 2 TiB have 32,768 chunks, and each takes about 100 bytes.
+const DELIVERY_BYTES_MAX: usize = 8 << 20;
+const MANIFEST_BYTES_MAX: u64 = 64 << 20;
+const NOTE_BYTES_MAX: usize = 64 << 10;
+/// Number of bytes of a packed file that are read at a time.
+const READ_BYTES: u64 = 8 << 20;
+
+/// The routes of blobs for the clients of a fleet without a store.
+pub(super) fn blob_routes() -> Router<Context> {
+    Router::new().route("/v1/blobs/{digest}", put(upload_blob).get(download))
+}
+
+/// `HEAD` must not find packed files, because clients do not upload blobs that it finds.
+async fn download(
+    State(context): State<Context>,
+    path: Path<String>,
+    method: Method,
+    headers: HeaderMap,
+) -> Response {
+    if let Some(digest) = Digest::parse(&path)
+        && method == Method::GET
+        && context.blobs.local.size(digest).is_none()
+        && context.runs.files().size(digest).is_none()
+        && let Some(packed) = packed_file(&context, digest, &headers).await
+    {
+        return packed;
+    }
+    download_blob(State(BlobState::from_ref(&context)), path, method, headers).await
+}
+
+pub(super) fn routes() -> Router<Context> {
+    let deliveries = post(delivery).layer(DefaultBodyLimit::max(DELIVERY_BYTES_MAX));
+    Router::new()
+        .route("/v1/outputs/terms", post(terms))
+        .route("/v1/outputs", deliveries)
+}
+
+async fn terms(
+    State(context): State<Context>,
+    Json(Inquiry { mut writer, bytes }): Json<Inquiry>,
+) -> Response {
+    writer.id = context.restore_mark.attempt(writer.id);
+    let (id, blobs, limits) = (writer.id, &context.blobs, &context.limits);
+    let standing = match context
+        .app
+        .read(move |view| view.cluster.standing_of(&writer))
+        .await
+    {
+        Ok(standing) => standing,
+        Err(error) => return command_error(&error.into()),
+    };
+    let any_blob = blobs.local.path(Digest([0; 32]));
+    let disk = any_blob
+        .parent()
+        .filter(|_| blobs.store.is_none())
+        .and_then(bonfire_store::disk_bytes);
+    let disk = disk.unwrap_or((u64::MAX, u64::MAX));
+    let terms = Terms {
+        standing,
+        bytes_max: limits.output_bytes_max,
+        room_bytes: blobs.reservations.reserve(id, bytes, disk, Instant::now()),
+        blob_bytes_max: limits.blob_bytes_max,
+        keep_seconds: limits.output_keep_seconds,
+    };
+    Json(terms).into_response()
+}
+
+/// A success means that the log has the files, so the worker may delete them.
+async fn delivery(State(context): State<Context>, Json(mut delivery): Json<Delivery>) -> Response {
+    delivery.writer.id = context.restore_mark.attempt(delivery.writer.id);
+    let id = delivery.writer.id;
+    let stored = store(&context, delivery).await;
+    context.blobs.reservations.release(id, Instant::now());
+    stored.map_or_else(|error| command_error(&error), |()| Json(()).into_response())
+}
+
+async fn store(context: &Context, delivery: Delivery) -> Result<(), CommandError> {
+    let fits = |set: &FileSet| {
+        let is_valid = set
+            .entries
+            .iter()
+            .all(|(name, _)| check_artifact_name(name).is_ok());
+        let is_readable = set
+            .packed
+            .iter()
+            .all(|packed| packed.manifest.bytes <= MANIFEST_BYTES_MAX);
+        is_valid && is_readable && set.entries.len() <= ARTIFACTS_MAX && set.files() <= FILES_MAX
+    };
+    let is_short = |notes: &[String]| {
+        notes.len() <= NOT_KEPT_NOTES_MAX && notes.iter().all(|note| note.len() <= NOTE_BYTES_MAX)
+    };
+    if !(fits(&delivery.usual)
+        && fits(&delivery.large)
+        && is_short(&delivery.left)
+        && is_short(&delivery.deleted))
+    {
+        let text = "the delivery has an invalid name, or too many files or notes";
+        return Err(CommandError::InvalidRequest(text.to_owned()));
+    }
+    let _check = context.blobs.checks.begin().await;
+    check_blobs_exist(context, delivery.blobs().collect()).await?;
+    let (delivery, at) = (Box::new(delivery), context.clock.wall());
+    context
+        .app
+        .propose(Command::Deliver { delivery, at })
+        .await?;
+    Ok(())
+}
+
+/// The response with a file of a manifest, by the digest of that file. So clients fetch all artifacts as if each were a blob.
+pub(super) async fn packed_file(
+    context: &Context,
+    digest: Digest,
+    headers: &HeaderMap,
+) -> Option<Response> {
+    let manifests = context.app.read_local(|view| {
+        let sets = view.cluster.sweeps().flat_map(|sweep| sweep.all_outputs());
+        sets.filter_map(|set| Some(set.files.packed.as_ref()?.manifest))
+            .collect::<Vec<BlobRef>>()
+    });
+    let (manifest, file) = context
+        .blobs
+        .find_packed(digest, manifests.await.ok()?)
+        .await?;
+    let (range, length) = (
+        headers
+            .get(header::RANGE)
+            .and_then(|text| text.to_str().ok()),
+        file.content.bytes,
+    );
+    let Ok(part) = parse_range(range, length) else {
+        return Some(range_outside(length));
+    };
+    let (from, bytes) = part.unwrap_or((0, length));
+    let spans = manifest.spans(file.offset.saturating_add(from), bytes);
+    let ((sender, pieces), blobs) = (mpsc::channel(1), context.blobs.clone());
+    tokio::spawn(async move {
+        for (chunk, range) in spans {
+            for start in range.clone().step_by(READ_BYTES as usize) {
+                let piece = blobs
+                    .read_span((chunk, start..range.end.min(start + READ_BYTES)))
+                    .await;
+                // The response breaks off at an error, and then takes nothing more.
+                if sender.send(piece).await.is_err() {
+                    return;
+                }
+            }
+        }
+    });
+    Some(content_response(
+        digest,
+        length,
+        part,
+        Body::from_stream(ReceiverStream::new(pieces)),
+    ))
+}

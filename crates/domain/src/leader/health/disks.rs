@@ -1,0 +1,56 @@
+//! Moves trials away from workers whose disk is full or read-only.
+
+use crate::cluster::Cluster;
+use crate::command::Command;
+use crate::id::{AttemptId, WorkerId};
+use crate::leader::{Action, Leader, Pending, Time};
+use crate::placement::Load;
+
+/// A disk may be full for this long before trials move, because they lose the work since their last checkpoint.
+const FULL_MS_MAX: u64 = 3_000;
+
+impl Leader {
+    pub(in crate::leader) fn is_disk_full(&self, worker: WorkerId) -> bool {
+        let contact = self.contacts.get(&worker);
+        contact.is_some_and(|contact| contact.status.disk_full)
+    }
+
+    /// Ends an attempt that waits for a disk, if it can continue on idle slots. This does not count as a failure. Without such slots it
+    /// keeps waiting, and loses nothing if the disk gets space.
+    pub(in crate::leader) fn move_from_full_disk(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        load: &Load,
+    ) -> Option<Action> {
+        if !self.pending.is_empty() {
+            return None;
+        }
+        let contacts = self.contacts.values().filter(|contact| {
+            let since = contact.disk_full_since;
+            contact.connected && since.is_some_and(|since| time.now.since(since) >= FULL_MS_MAX)
+        });
+        let waiting = contacts.flat_map(|contact| &contact.status.waiting_for_disk);
+        let mut waiting = waiting.map(|member| member.without_member());
+        let id = waiting.find(|id| self.can_move(cluster, *id, load))?;
+        self.moving.insert(id);
+        Some(self.propose(vec![Command::Resize { id }], Pending::default()))
+    }
+
+    fn can_move(&self, cluster: &Cluster, id: AttemptId, load: &Load) -> bool {
+        let is_running = cluster
+            .current(id)
+            .is_some_and(|t| t.stop_request.is_none());
+        let Some(sweep) = cluster.sweep(id.trial.sweep).filter(|_| is_running) else {
+            return false;
+        };
+        // Members on other workers free their slots, too.
+        let mut load = load.clone();
+        for place in cluster.places_of(id) {
+            load.remove(&sweep.spec, &place);
+        }
+        let free = self.free_slots(cluster, sweep, &load).unwrap_or_default();
+        let idle = free.iter().filter(|slots| load.is_idle(slots));
+        idle.count() > self.moving.iter().filter(|other| **other != id).count()
+    }
+}

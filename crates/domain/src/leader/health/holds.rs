@@ -1,0 +1,343 @@
+//! Collects the [holds](crate::hold) on workers and GPUs, and keeps trials away from them.
+//!
+//! Closures and reported troubles always apply. What the leader has only concluded from failures gives way if a trial could run nowhere
+//! else.
+
+use std::borrow::Cow;
+use std::vec::IntoIter;
+
+use super::blame::{Incident, Site, Verdict};
+use crate::cluster::{Cluster, Sweep};
+use crate::command::Admission;
+use crate::hold::{Closure, Hold, HoldKind, machine_of, slots_of};
+use crate::id::{SlotId, SweepId, TrialId, WallMs};
+use crate::leader::Leader;
+use crate::order::TroubleKind;
+use crate::placement::{Load, Place};
+use crate::view::HoldDocument;
+
+/// The most holds that the reason of a waiting trial names.
+const NAMED_MAX: usize = 3;
+
+/// Where a trial has failed early.
+pub(in crate::leader) struct Shunned {
+    /// It does not start on these.
+    barred: Vec<SlotId>,
+    /// It takes these last.
+    disliked: Vec<SlotId>,
+}
+
+/// All holds, also those on workers that are away. Without a leader, only what users have decided is known.
+pub fn holds<'a>(cluster: &'a Cluster, leader: Option<&'a Leader>) -> Vec<Hold<'a>> {
+    let mut holds: Vec<Hold<'a>> = cluster.closures().iter().map(Closure::hold).collect();
+    for worker in cluster.workers() {
+        holds.extend(match &worker.admission {
+            Admission::Open => None,
+            Admission::Draining => Some(Hold::new(&worker.info, HoldKind::Draining, "")),
+            Admission::Quarantined { reason } => {
+                Some(Hold::new(&worker.info, HoldKind::Quarantined, reason))
+            }
+        });
+    }
+    if let Some(leader) = leader {
+        holds.extend(leader.troubles(cluster));
+        holds.extend(leader.quarantines(cluster));
+    }
+    holds
+}
+
+impl Leader {
+    /// What workers report.
+    pub(in crate::leader) fn troubles<'a>(&'a self, cluster: &'a Cluster) -> Vec<Hold<'a>> {
+        let mut holds = Vec::new();
+        let workers = self.health.troubled.iter();
+        let workers = workers.filter_map(|id| cluster.worker(*id).zip(self.contact(*id)));
+        for (worker, contact) in workers {
+            for trouble in &contact.status.troubles {
+                let kind = match trouble.kind {
+                    TroubleKind::Broken => HoldKind::Unhealthy,
+                    TroubleKind::Occupied => HoldKind::Occupied,
+                    TroubleKind::Checking => HoldKind::Checking,
+                    TroubleKind::NoDriver => HoldKind::NoDriver,
+                    TroubleKind::NoEngine => HoldKind::NoEngine,
+                };
+                holds.push(Hold {
+                    device: trouble.device.as_deref(),
+                    ..Hold::new(&worker.info, kind, &trouble.text)
+                });
+            }
+        }
+        holds
+    }
+
+    fn quarantines<'a>(&'a self, cluster: &'a Cluster) -> Vec<Hold<'a>> {
+        let mut holds = Vec::new();
+        for one in self.health.ledger.quarantines() {
+            let (site, sweep) = (&one.charge.site, one.charge.sweep);
+            let Some(worker) = cluster.worker(site.worker) else {
+                continue;
+            };
+            let kind = sweep.map_or(HoldKind::Quarantined, |_| HoldKind::Avoided);
+            let gpus = site.gpus.iter().map(|gpu| Some(gpu.as_str()));
+            for device in gpus.chain(site.gpus.is_empty().then_some(None)) {
+                holds.push(Hold {
+                    device,
+                    sweep,
+                    since: Some(one.since),
+                    until: Some(WallMs(one.since.0 + one.length_ms)),
+                    ..Hold::new(&worker.info, kind, &one.charge.reason)
+                });
+            }
+        }
+        holds
+    }
+
+    /// The slots that are closed or in trouble. A check that is under way does not count: it ends in a moment.
+    pub(in crate::leader) fn unusable_slots(&self, cluster: &Cluster) -> Vec<SlotId> {
+        let closures = cluster.closures().iter().map(Closure::hold);
+        let troubles = self.troubles(cluster).into_iter();
+        let holds = closures.chain(troubles.filter(|hold| hold.kind != HoldKind::Checking));
+        holds.flat_map(|hold| slots_held(cluster, &hold)).collect()
+    }
+
+    /// Whether a worker or a GPU is closed, in trouble or away, and may come back.
+    pub(in crate::leader) fn expects_repair(&self, cluster: &Cluster) -> bool {
+        !cluster.closures().is_empty()
+            || !self.unusable_slots(cluster).is_empty()
+            || cluster.workers().any(|w| w.admission != Admission::Open)
+            || self.away_workers(cluster).next().is_some()
+    }
+
+    /// The slots on which pools should not count.
+    pub(in crate::leader) fn slots_set_aside(&self, cluster: &Cluster) -> Vec<SlotId> {
+        let mut slots = self.unusable_slots(cluster);
+        let quarantines = self.health.ledger.quarantines();
+        for one in quarantines.filter(|one| one.charge.sweep.is_none()) {
+            slots.extend(slots_at(cluster, &one.charge.site));
+        }
+        slots
+    }
+
+    /// The slots that the sweep cannot use, and those in quarantine as far as it can do without them.
+    fn slots_out(&self, cluster: &Cluster, sweep: &Sweep) -> Vec<SlotId> {
+        let mut slots = self.unusable_slots(cluster);
+        if sweep.spec.has_image() {
+            let troubles = self.troubles(cluster).into_iter();
+            let troubles = troubles.filter(|hold| hold.kind == HoldKind::NoEngine);
+            let workers = troubles.filter_map(|hold| cluster.worker(hold.worker));
+            slots.extend(workers.flat_map(|worker| slots_of(worker, |_| true)));
+        }
+        for one in self.health.ledger.quarantines() {
+            if one.charge.sweep.is_none_or(|id| id == sweep.id) {
+                let count = slots.len();
+                slots.extend(slots_at(cluster, &one.charge.site));
+                if !self.can_start_without(cluster, sweep, &slots) {
+                    slots.truncate(count);
+                }
+            }
+        }
+        slots
+    }
+
+    /// Whether a sweep can still run if this site is set aside, too.
+    pub(in crate::leader) fn can_spare(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        site: &Site,
+    ) -> bool {
+        let slots = [self.slots_out(cluster, sweep), slots_at(cluster, site)].concat();
+        self.can_start_without(cluster, sweep, &slots)
+    }
+
+    /// The slots of the machines or GPUs of these incidents; `None` if the sweep cannot do without them.
+    pub(in crate::leader) fn slots_at_incidents(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        incidents: &[&Incident],
+    ) -> Option<Vec<SlotId>> {
+        let mut slots = Vec::new();
+        for one in incidents.iter().filter(|one| one.is_of_gpus) {
+            slots.extend(slots_at(cluster, &one.site));
+        }
+        for worker in cluster.workers() {
+            let machine = machine_of(&worker.info);
+            let is_here = |one: &&Incident| !one.is_of_gpus && one.machine == machine;
+            if incidents.iter().any(is_here) {
+                slots.extend(slots_of(worker, |_| true));
+            }
+        }
+        let all = [&self.slots_out(cluster, sweep)[..], &slots[..]].concat();
+        let awaits_repair = incidents.iter().any(|one| one.awaits_repair);
+        (awaits_repair || self.can_start_without(cluster, sweep, &all)).then_some(slots)
+    }
+
+    /// The incidents of a trial that waits for another machine; otherwise none.
+    fn awaited(&self, trial: TrialId) -> Vec<&Incident> {
+        let all = self.health.ledger.of_trial(trial).map(|(_, one)| one);
+        let mut open: Vec<&Incident> = all.filter(|one| one.verdict == Verdict::Open).collect();
+        if !open.last().is_some_and(|last| last.is_waiting()) {
+            open.clear();
+        }
+        open
+    }
+
+    /// The slots on which no trial of a sweep may start now.
+    pub(in crate::leader) fn barred_slots(&self, cluster: &Cluster, sweep: &Sweep) -> Vec<SlotId> {
+        let mut slots = self.slots_out(cluster, sweep);
+        let troubles = self.troubles(cluster).into_iter();
+        for hold in troubles.filter(|hold| hold.kind == HoldKind::Checking) {
+            slots.extend(slots_held(cluster, &hold));
+        }
+        if self.health.ledger.of_sweep(sweep.id).next().is_some() {
+            let only = sweep
+                .waiting()
+                .first()
+                .filter(|_| sweep.waiting().len() == 1);
+            // What holds for the only trial that wants slots holds for the sweep, so that it can reserve others.
+            let incidents = match only.filter(|_| sweep.trials_left() == 0) {
+                Some(number) => self.awaited(sweep.id_of(*number)),
+                None => self.health.ledger.pauses(sweep.id),
+            };
+            if !incidents.is_empty() {
+                let more = self.slots_at_incidents(cluster, sweep, &incidents);
+                slots.extend(more.unwrap_or_default());
+            }
+        }
+        slots
+    }
+
+    /// A load in which the barred slots of a sweep are taken.
+    pub(in crate::leader) fn load_with_holds<'l>(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        load: &'l Load,
+    ) -> Cow<'l, Load> {
+        let mut load = Cow::Borrowed(load);
+        for slot in self.barred_slots(cluster, sweep) {
+            load.to_mut().block(slot);
+        }
+        load
+    }
+
+    /// Whether a sweep may be kept from slots that others with the same needs can use.
+    pub(in crate::leader) fn has_own_holds(&self, sweep: SweepId) -> bool {
+        let ledger = &self.health.ledger;
+        ledger.of_sweep(sweep).any(|(_, one)| one.is_waiting())
+            || ledger
+                .quarantines()
+                .any(|one| one.charge.sweep == Some(sweep))
+    }
+
+    /// Where the only trial of a job does not want to run; empty for a search. Jobs of one queue with the same answer fit the same slots.
+    pub(in crate::leader) fn shunned_by_job(&self, sweep: &Sweep) -> Vec<(Site, bool)> {
+        let site = |one: &Incident| {
+            let mut site = one.site.clone();
+            site.gpus.retain(|_| one.is_of_gpus);
+            (site, one.awaits_repair)
+        };
+        match sweep.spec.search {
+            None => self.awaited(sweep.id_of(0)).into_iter().map(site).collect(),
+            Some(_) => Vec::new(),
+        }
+    }
+
+    /// `None` unless the trial has failed early.
+    pub(in crate::leader) fn shunned(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        number: u32,
+    ) -> Option<Shunned> {
+        let trial = sweep.id_of(number);
+        self.health.ledger.of_trial(trial).next()?;
+        let awaited = Some(self.awaited(trial)).filter(|all| !all.is_empty());
+        let barred = awaited.and_then(|all| self.slots_at_incidents(cluster, sweep, &all));
+        let sites = self.health.ledger.of_trial(trial).map(|(_, one)| &one.site);
+        let on_gpus = sites.filter(|site| !site.gpus.is_empty());
+        Some(Shunned {
+            barred: barred.unwrap_or_default(),
+            disliked: on_gpus.flat_map(|site| slots_at(cluster, site)).collect(),
+        })
+    }
+
+    /// Names the holds on what a sweep could use.
+    pub(in crate::leader) fn why_set_aside(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+    ) -> Option<String> {
+        let mut holds = holds(cluster, Some(self));
+        holds.retain(|hold| {
+            let worker = cluster.worker(hold.worker);
+            hold.kind != HoldKind::NoDriver
+                && (hold.kind != HoldKind::NoEngine || sweep.spec.has_image())
+                && hold.sweep.is_none_or(|id| id == sweep.id)
+                && (hold.device.is_none() || sweep.spec.resources.gpu > 0.0)
+                && worker.is_some_and(|worker| self.check_fit(sweep, worker).is_ok())
+        });
+        let line = |hold: &Hold<'_>| HoldDocument::of(cluster, hold).line(hold.name);
+        let mut lines: Vec<String> = holds.iter().take(NAMED_MAX).map(line).collect();
+        if holds.len() > NAMED_MAX {
+            lines.push("bonfire fleet list shows more".to_owned());
+        }
+        (!lines.is_empty()).then(|| lines.join("; "))
+    }
+
+    /// Names a trial of the sweep that waits for another machine.
+    pub(in crate::leader) fn why_shunned(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+    ) -> Option<String> {
+        let mut incidents = self.health.ledger.of_sweep(sweep.id);
+        let (id, one) = incidents
+            .find(|(id, one)| one.is_waiting() && sweep.waiting().contains(&id.trial.number))?;
+        let trial = sweep.label_of(id.trial.number);
+        let name = &cluster.worker(one.site.worker)?.info.name;
+        let what = if one.is_of_gpus { "GPU" } else { "machine" };
+        Some(format!(
+            "{trial} failed on {name} ({}), and is tried on another {what} in case that one is the cause; it waits up to {} minutes for \
+             one, so cancel it if the error is its own",
+            one.error,
+            one.patience_ms / 60_000
+        ))
+    }
+}
+
+impl Shunned {
+    /// Lets `take` choose from the free places that are not barred. The others stay in `free`.
+    pub(in crate::leader) fn choose(
+        &self,
+        free: &mut IntoIter<Vec<Place>>,
+        take: impl FnOnce(&mut IntoIter<Vec<Place>>) -> Option<Vec<Place>>,
+    ) -> Option<Vec<Place>> {
+        let uses = |places: &[Place], slots: &[SlotId]| {
+            let mut own = places.iter().flat_map(Place::slot_ids);
+            own.any(|slot| slots.contains(&slot))
+        };
+        let (barred, mut others): (Vec<Vec<Place>>, Vec<Vec<Place>>) =
+            free.partition(|places| uses(places, &self.barred));
+        others.sort_by_key(|places| uses(places, &self.disliked));
+        let mut others = others.into_iter();
+        let taken = take(&mut others);
+        *free = Vec::from_iter(others.chain(barred)).into_iter();
+        taken
+    }
+}
+
+fn slots_held(cluster: &Cluster, hold: &Hold<'_>) -> Vec<SlotId> {
+    let worker = cluster.worker(hold.worker);
+    let slots = worker.map(|worker| slots_of(worker, |device| hold.covers(&[device])));
+    slots.unwrap_or_default()
+}
+
+fn slots_at(cluster: &Cluster, site: &Site) -> Vec<SlotId> {
+    let is_chosen =
+        |device: &str| site.gpus.is_empty() || site.gpus.iter().any(|gpu| gpu == device);
+    let worker = cluster.worker(site.worker);
+    let slots = worker.map(|worker| slots_of(worker, is_chosen));
+    slots.unwrap_or_default()
+}

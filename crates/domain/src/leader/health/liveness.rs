@@ -1,0 +1,397 @@
+//! Handles connections, heartbeats and events of workers, and removes workers that are lost.
+
+use crate::ability::Abilities;
+use crate::cluster::{Cluster, Turn, WorkerState};
+use crate::command::{Admission, Command};
+use crate::fault::{AttemptEnd, LostCause};
+use crate::id::{Now, WorkerId};
+use crate::job::JOB_LABEL;
+use crate::leader::files::keep_earlier_files;
+use crate::leader::member_ends::{judge_loss, judge_member_end};
+use crate::leader::{Action, Leader, Loss, Pending, Time, orders};
+use crate::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
+use crate::placement::is_server;
+
+/// The least time to connect again. The last message may be old already when a stream breaks, if a coordinator on its way has hung.
+const RECONNECT_MS_MIN: u64 = 2_000;
+
+/// What the leader knows about the connection of a worker.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Contact {
+    pub connected: bool,
+    /// The description that it sent when it connected.
+    pub info: Option<WorkerInfo>,
+    /// From its greeting.
+    pub abilities: Option<Abilities>,
+    /// When it last sent something. A new leader starts with a time in the future, which gives workers longer to connect.
+    pub last_message: Now,
+    /// For how long it had been silent when its stream broke.
+    pub silent_before_ms: u64,
+    pub status: WorkerStatus,
+    pub disk_full_since: Option<Now>,
+    /// Whether it runs as a job of a cluster.
+    pub is_job: bool,
+    /// Whether another worker has started in its data directory since its last heartbeat.
+    pub is_replaced: bool,
+    /// The earlier process whose closures it takes over when it joins.
+    pub predecessor: Option<WorkerId>,
+}
+
+impl Contact {
+    pub(in crate::leader) fn absent(last_message: Now) -> Contact {
+        Contact {
+            connected: false,
+            info: None,
+            abilities: None,
+            last_message,
+            silent_before_ms: 0,
+            status: WorkerStatus::default(),
+            is_job: false,
+            is_replaced: false,
+            predecessor: None,
+            disk_full_since: None,
+        }
+    }
+}
+
+impl Leader {
+    pub fn contact(&self, worker: WorkerId) -> Option<&Contact> {
+        self.contacts.get(&worker)
+    }
+
+    /// What each worker can do. One that has not greeted this leader yet gets no trials anyway, and is not said to lack anything.
+    pub(in crate::leader) fn abilities(&self) -> impl Fn(WorkerId) -> Abilities {
+        |worker| {
+            let greeted = self.contact(worker).and_then(|contact| contact.abilities);
+            greeted.unwrap_or(Abilities::ALL)
+        }
+    }
+
+    pub(in crate::leader) fn connected(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        info: WorkerInfo,
+        abilities: Abilities,
+        status: WorkerStatus,
+    ) -> Vec<Action> {
+        let worker = info.worker;
+        let has_joined = cluster.worker(worker).is_some_and(|w| w.info == info);
+        let contact = Contact {
+            connected: true,
+            info: Some(info.clone()),
+            abilities: Some(abilities),
+            last_message: time.now,
+            silent_before_ms: 0,
+            status: status.clone(),
+            is_job: info.labels.contains_key(JOB_LABEL),
+            is_replaced: false,
+            predecessor: self.closed_predecessor(cluster, &info, status.replaces),
+            disk_full_since: None,
+        };
+        self.contacts.insert(worker, contact);
+        self.record_return(time, &info, status.replaces);
+        let mut actions = Vec::new();
+        if let Some(replaced) = status.replaces {
+            self.forget_loss(replaced);
+            if self.can_be_removed(cluster, replaced) {
+                actions.push(self.remove(time, cluster, replaced));
+            } else if let Some(contact) = self.contacts.get_mut(&replaced) {
+                // Its connection may be dead, or the directory may be a copy.
+                contact.is_replaced = true;
+            }
+        }
+        if !has_joined {
+            actions.push(self.join(time, cluster, info, status.first_unacknowledged));
+        }
+        actions.extend(self.heartbeat(time, cluster, worker, status));
+        actions.extend(self.schedule(time, cluster));
+        actions
+    }
+
+    /// Handles a heartbeat: repeats lost orders, stops old attempts, and lets a drained worker leave.
+    pub(in crate::leader) fn heartbeat(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        mut status: WorkerStatus,
+    ) -> Vec<Action> {
+        let Some(contact) = self.contacts.get_mut(&worker) else {
+            return vec![];
+        };
+        contact.last_message = time.now;
+        contact.is_replaced = false;
+        contact.status = status.clone();
+        let since = contact.disk_full_since.unwrap_or(time.now);
+        contact.disk_full_since = status.disk_full.then_some(since);
+        let info = contact.info.clone();
+        self.health.record_heartbeat(time, worker, &status);
+        let must_join = match cluster.worker(worker) {
+            // It was declared lost. If it is leaving, it only joins so that the ends of its attempts can be acknowledged.
+            None => !status.leaving || !status.attempts.is_empty(),
+            // It joined with an old heartbeat, and no longer has the event that is expected next.
+            Some(state) => state.next_event < status.first_unacknowledged,
+        };
+        let must_join = must_join && !self.is_changing(worker);
+        if let Some(info) = info.filter(|_| must_join) {
+            return vec![self.join(time, cluster, info, status.first_unacknowledged)];
+        }
+        match cluster.worker(worker) {
+            None => self.hide_resumable(cluster, worker, &mut status),
+            Some(_) if !self.is_changing(worker) => drop(self.stranded.remove(&worker)),
+            Some(_) => {}
+        }
+        let mut actions = orders::reconcile(cluster, worker, &status);
+        if let Some(state) = cluster.worker(worker) {
+            actions.extend(self.raise_limits(cluster, state));
+        }
+        actions.extend(self.connect_ready(cluster, &status));
+        if status.leaving {
+            actions.extend(self.drain(time, cluster, worker, &status));
+        }
+        actions
+    }
+
+    /// Whether a command that adds, removes or drains this worker is proposed but not applied yet.
+    fn is_changing(&self, worker: WorkerId) -> bool {
+        self.pending.values().any(|p| p.worker == Some(worker))
+    }
+
+    /// Proposes the commands that add, remove or drain a worker.
+    fn change_worker(&mut self, worker: WorkerId, commands: Vec<Command>) -> Action {
+        let pending = Pending {
+            worker: Some(worker),
+            ..Pending::default()
+        };
+        self.propose(commands, pending)
+    }
+
+    fn join(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        info: WorkerInfo,
+        first_unacknowledged: u64,
+    ) -> Action {
+        let (worker, mut commands) = (info.worker, self.give_back(time, cluster, &info));
+        let join = Command::Join {
+            info,
+            first_unacknowledged,
+            at: time.wall,
+        };
+        commands.insert(0, join);
+        self.change_worker(worker, commands)
+    }
+
+    /// Drains a worker that wants to leave, and lets it exit when it has no attempts left.
+    fn drain(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        status: &WorkerStatus,
+    ) -> Vec<Action> {
+        let Some(state) = cluster.worker(worker) else {
+            return vec![Action::Order {
+                worker,
+                order: Order::Leave,
+            }];
+        };
+        let is_busy = !status.attempts.is_empty() || state.attempts().next().is_some();
+        match state.admission {
+            _ if self.is_changing(worker) => vec![],
+            Admission::Draining if !is_busy => vec![Action::Order {
+                worker,
+                order: Order::Leave,
+            }],
+            Admission::Draining => vec![],
+            _ => {
+                let command = Command::Admit {
+                    worker,
+                    admission: Admission::Draining,
+                    at: time.wall,
+                };
+                vec![self.change_worker(worker, vec![command])]
+            }
+        }
+    }
+
+    /// Whether a worker is disconnected and not being removed already. A connected worker is alive, even if another one claims to replace
+    /// it.
+    fn can_be_removed(&self, cluster: &Cluster, worker: WorkerId) -> bool {
+        let connected = self.contacts.get(&worker).is_some_and(|c| c.connected);
+        cluster.worker(worker).is_some() && !connected && !self.is_changing(worker)
+    }
+
+    pub(in crate::leader) fn disconnected(&mut self, time: Time, worker: WorkerId) -> Vec<Action> {
+        let Some(contact) = self.contacts.get_mut(&worker) else {
+            return vec![];
+        };
+        contact.connected = false;
+        contact.silent_before_ms = time.now.since(contact.last_message);
+        if contact.status.leaving && contact.status.attempts.is_empty() {
+            // It has left as planned, so there is no need to wait for it.
+            if let Some(info) = contact.info.clone() {
+                self.record_away(time, info);
+            }
+            self.forget_loss(worker);
+            return vec![self.lose(time, worker)];
+        }
+        vec![]
+    }
+
+    /// Removes workers that were disconnected or silent for too long.
+    pub(in crate::leader) fn remove_silent_workers(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+    ) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for worker in cluster.workers() {
+            let id = worker.id();
+            let contact = self
+                .contacts
+                .entry(id)
+                .or_insert_with(|| Contact::absent(time.now));
+            let (silent_ms, reconnect_ms) =
+                (self.config.silent_ms_max, self.config.reconnect_ms_max);
+            let (limit, loss) = match (contact.connected, &contact.info) {
+                (true, _) => (silent_ms, Loss::Silent { ms: silent_ms }),
+                (false, Some(_)) => {
+                    let least_ms = silent_ms.min(contact.silent_before_ms + RECONNECT_MS_MIN);
+                    (reconnect_ms.max(least_ms), Loss::Disconnected)
+                }
+                (false, None) => (reconnect_ms, Loss::NeverConnected),
+            };
+            let is_silent = time.now.since(contact.last_message) >= limit;
+            let is_replaced = contact.is_replaced;
+            if is_silent && !self.is_changing(id) {
+                if !is_replaced {
+                    self.record_loss(time, worker, loss);
+                    self.record_stranded(time, cluster, worker);
+                }
+                actions.push(self.remove(time, cluster, id));
+            }
+        }
+        actions
+    }
+
+    /// Removes a worker that has not left as planned.
+    fn remove(&mut self, time: Time, cluster: &Cluster, worker: WorkerId) -> Action {
+        // A new leader has no description of a worker that has not connected to it.
+        let is_job = |state: &WorkerState| state.info.labels.contains_key(JOB_LABEL);
+        let at = time.wall;
+        let (cause, command) = match cluster.worker(worker).is_some_and(is_job) {
+            true => (LostCause::JobEnded, Command::EndJob { worker, at }),
+            false => (LostCause::WorkerGone, Command::Lose { worker, at }),
+        };
+        let state = cluster.worker(worker).into_iter();
+        for (_, id) in state.flat_map(WorkerState::attempts) {
+            self.record_cut_short(time, cluster, worker, id);
+        }
+        let mut commands = self.excuse_peers_of(cluster, worker);
+        commands.extend(judge_loss(cluster, worker, cause, at));
+        commands.push(command);
+        self.change_worker(worker, commands)
+    }
+
+    pub(in crate::leader) fn lose(&mut self, time: Time, worker: WorkerId) -> Action {
+        let at = time.wall;
+        self.change_worker(worker, vec![Command::Lose { worker, at }])
+    }
+
+    /// Lets the worker's later events go on without one whose blobs cannot be confirmed now.
+    pub(in crate::leader) fn event_waits(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        (sequence, event): (u64, WorkerEvent),
+    ) -> Vec<Action> {
+        if let Some(contact) = self.contacts.get_mut(&worker) {
+            contact.last_message = time.now;
+        }
+        // Two events change nothing, so their blobs do not matter: one that is repeated, and a checkpoint of an outdated attempt.
+        let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
+        let is_outdated = matches!(&event, WorkerEvent::Checkpointed { id, .. } if cluster.current(*id).is_none());
+        if turn == Some(Turn::Past) || is_outdated {
+            return self.events(time, cluster, worker, vec![(sequence, event)]);
+        }
+        let is_postponed = |state: &WorkerState| state.postponed.contains_key(&sequence);
+        if cluster.worker(worker).is_some_and(is_postponed) {
+            return vec![];
+        }
+        let command = Command::PostponeEvent {
+            worker,
+            sequence,
+            attempt: event.attempt(),
+        };
+        vec![self.propose(vec![command], Pending::default())]
+    }
+
+    /// Proposes the events of one message as one log entry.
+    pub(in crate::leader) fn events(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        events: Vec<(u64, WorkerEvent)>,
+    ) -> Vec<Action> {
+        if let Some(contact) = self.contacts.get_mut(&worker) {
+            contact.last_message = time.now;
+        }
+        // Its attempts seem to have ended, but may be back by the time that these events are applied. The worker sends them again.
+        if self.may_get_attempts_back(cluster, worker) {
+            return vec![];
+        }
+        let mut pending = Pending::default();
+        let mut commands = Vec::with_capacity(events.len());
+        let is_ending_job = |contact: &Contact| contact.is_job && contact.status.leaving;
+        for (sequence, mut event) in events {
+            // `check_progress` may turn such an end into a failure, which says nothing about the machine.
+            let has_yielded =
+                matches!(&event, WorkerEvent::Ended { end, .. } if *end == AttemptEnd::Yielded);
+            self.check_progress(time, cluster, worker, &mut event);
+            if let WorkerEvent::Ended { id, end } = &mut event
+                && self.contacts.get(&worker).is_some_and(is_ending_job)
+            {
+                if let AttemptEnd::Lost(cause) = end {
+                    *cause = LostCause::JobEnded;
+                }
+                self.record_cut_short(time, cluster, worker, *id);
+            }
+            let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
+            // Servers are left out, because they may restart on the same slot.
+            if let WorkerEvent::Ended { id, .. } = event
+                && turn != Some(Turn::Behind)
+                && let Some(slot) = cluster.current(id).and_then(|trial| trial.slot)
+                && id.attempt.member() == 0
+                && let Some(sweep) = cluster.sweep(id.trial.sweep)
+                && !is_server(&sweep.spec)
+            {
+                pending.ends.push((id.trial, slot));
+            }
+            keep_earlier_files(cluster, &mut event);
+            if let WorkerEvent::Ended { id, end } = &mut event {
+                commands.extend(judge_member_end(cluster, *id, end, time.wall));
+                if !has_yielded {
+                    commands.extend(self.judge_end(time, cluster, (worker, *id), end));
+                }
+            }
+            commands.push(Command::Report {
+                worker,
+                sequence,
+                event,
+                at: time.wall,
+            });
+        }
+        if commands.is_empty() {
+            return vec![];
+        }
+        let mut actions = vec![self.propose(commands, pending)];
+        // An attempt that ends frees its slot, so the next one can be proposed right away.
+        actions.extend(self.schedule(time, cluster));
+        actions
+    }
+}

@@ -1,0 +1,306 @@
+//! Reservations and backfill: keeps slots for a trial that does not fit yet, so that smaller trials do not take the slots again and again.
+//!
+//! Kept slots run other trials meanwhile, if these end before the slots are needed.
+
+use std::collections::BTreeMap;
+
+use super::fair_share::{Account, Class, Lines, Position, Running, size};
+use super::round::Round;
+use crate::cluster::{Cluster, Sweep, Trial, WorkerState};
+use crate::id::{AttemptId, SlotId, TrialId, WallMs};
+use crate::leader::{Leader, Pending};
+use crate::placement::{
+    CPU, Load, Place, can_use, decide_starts, holds_slots_alone, is_server, takes_several,
+};
+
+/// An attempt without `limits.time` is expected to last this many lengths of a short job: by default three weeks.
+const NO_LIMIT: u64 = 1_008;
+
+/// An attempt that has slots, or is about to get them.
+pub(in crate::leader) struct Holder<'a> {
+    pub(in crate::leader) sweep: &'a Sweep,
+    pub(in crate::leader) places: Vec<Place>,
+    /// `None` unless it runs and was not told to stop.
+    pub(in crate::leader) running: Option<(&'a Trial, Position)>,
+    /// It ends soon, or has been chosen to.
+    pub(in crate::leader) is_leaving: bool,
+}
+
+/// Slots that a waiting trial will get.
+pub(in crate::leader) struct Kept<'a> {
+    pub(in crate::leader) sweep: &'a Sweep,
+    pub(in crate::leader) places: Vec<Place>,
+    /// `None` if the attempts on them are leaving.
+    pub(in crate::leader) wait: Option<Wait>,
+}
+
+/// How long a reservation waits for the attempts on its slots. Once it is overdue, only `until` lets others use them.
+#[derive(Clone, Copy)]
+pub(in crate::leader) struct Wait {
+    /// When the last one reaches its time limit.
+    until: WallMs,
+    /// One of them is a long job, and its limit is not near.
+    seems_long: bool,
+    /// All have only just got their slots, because they were ahead in the order.
+    is_overtaken: bool,
+}
+
+impl Leader {
+    /// The attempts that have slots, including proposed ones, and the lines in which they stand.
+    pub(in crate::leader) fn holders<'a>(&self, cluster: &'a Cluster) -> (Vec<Holder<'a>>, Lines) {
+        let mut attempts: BTreeMap<AttemptId, (&Sweep, Vec<Place>)> = BTreeMap::new();
+        for (id, sweep, place) in cluster.workers().flat_map(|w| cluster.places_on(w)) {
+            let attempt = attempts.entry(id.without_member());
+            attempt.or_insert((sweep, Vec::new())).1.push(place);
+        }
+        let mut starts: BTreeMap<TrialId, Vec<Place>> = BTreeMap::new();
+        for (trial, place) in self.pending.values().flat_map(|pending| &pending.starts) {
+            starts.entry(*trial).or_default().push(place.clone());
+        }
+        let (mut holders, mut running, mut trials) = (Vec::new(), Vec::new(), Vec::new());
+        let mut add = |sweep: &'a Sweep, places: Vec<Place>, trial: Option<&'a Trial>, counts| {
+            if let Some(rank) = self.agenda.rank(sweep.id).filter(|_| counts) {
+                running.push(Running {
+                    account: Account::of(sweep),
+                    rank,
+                    is_movable: trial.is_some_and(|trial| self.can_make_way(sweep, trial)),
+                    size: size(&sweep.spec, places.len()),
+                });
+                trials.push((holders.len(), trial));
+            }
+            holders.push(Holder {
+                sweep,
+                places,
+                running: None,
+                is_leaving: !counts,
+            });
+        };
+        for (id, (sweep, places)) in attempts {
+            let ends = |p: &Pending| p.ends.iter().any(|(trial, _)| *trial == id.trial);
+            let has_ended = self.pending.values().any(ends);
+            // The load no longer has an attempt behind which the next one may be put.
+            if !has_ended || holds_slots_alone(&sweep.spec) {
+                let trial = cluster.current(id);
+                let trial = trial.filter(|trial| trial.stop_request.is_none() && !has_ended);
+                add(sweep, places, trial, trial.is_some());
+            }
+        }
+        for (id, places) in starts {
+            if let Some(sweep) = cluster.sweep(id.sweep) {
+                // A start that was just applied may still be among the proposed ones. It must not count twice.
+                add(sweep, places, None, !sweep.running().contains(&id.number));
+            }
+        }
+        let (lines, positions) = Lines::new(&running);
+        for ((index, trial), position) in trials.into_iter().zip(positions) {
+            holders[index].running = trial.map(|trial| (trial, position));
+        }
+        (holders, lines)
+    }
+
+    /// Whether a trial of this sweep could start if all others ended. Servers do not end, and waiting for a full disk is useless.
+    pub(in crate::leader) fn can_ever_start(&self, cluster: &Cluster, sweep: &Sweep) -> bool {
+        self.can_start_without(cluster, sweep, &self.unusable_slots(cluster))
+    }
+
+    /// Like [`Leader::can_ever_start`], if just these slots are set aside.
+    pub(in crate::leader) fn can_start_without(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        barred: &[SlotId],
+    ) -> bool {
+        let mut servers = Load::new();
+        barred.iter().for_each(|slot| servers.block(*slot));
+        for (_, other, place) in cluster.workers().flat_map(|w| cluster.places_on(w)) {
+            if is_server(&other.spec) {
+                servers.add(&other.spec, &place);
+            }
+        }
+        let usable = |worker: &WorkerState| !self.is_disk_full(worker.id());
+        let spec = &sweep.spec;
+        decide_starts(cluster, self.abilities(), spec, &servers, false, usable).is_ok()
+    }
+}
+
+impl<'a> Round<'a> {
+    /// The load with the kept slots for which `counts` is true; `None` if there are none.
+    pub(in crate::leader) fn load_with(&self, counts: impl Fn(&Kept<'a>) -> bool) -> Option<Load> {
+        let mut load = None;
+        for kept in self.kept.iter().filter(|kept| counts(kept)) {
+            let load = load.get_or_insert_with(|| self.load.clone());
+            for place in &kept.places {
+                load.add(&kept.sweep.spec, place);
+            }
+        }
+        load
+    }
+
+    /// Whether a trial of this sweep would delay the one for which slots are kept.
+    pub(in crate::leader) fn would_delay(&self, sweep: &Sweep, kept: &Kept<'_>) -> bool {
+        let Some(wait) = kept.wait else {
+            return true;
+        };
+        let usage = &self.leader.agenda.usage;
+        let recent_use = |sweep: &Sweep| usage.recent_use(&Account::of(sweep));
+        // Users with less recent use then get all the slots. With one at a time, the others would idle, and they would never catch up.
+        if wait.is_overtaken
+            && Class::of(&sweep.spec) == Class::of(&kept.sweep.spec)
+            && recent_use(sweep) < recent_use(kept.sweep)
+        {
+            return false;
+        }
+        let (now, limit) = (self.time.wall.0, sweep.spec.limits.time);
+        let ends_in_time = limit.is_some_and(|limit| now.saturating_add(limit.0) <= wait.until.0);
+        // Most jobs have no useful limit. The guess is only trusted beside a long job, so short ones alone cannot keep the slots busy.
+        let seems_to = wait.seems_long && usage.seems_short(sweep);
+        is_server(&sweep.spec) || !(ends_in_time || seems_to)
+    }
+
+    /// Keeps the slots for a trial that time limits promise first. Only the first trial in the order gets that: each further reservation
+    /// would leave more slots idle. Trials that need other workers than that one have a reservation of their own.
+    pub(in crate::leader) fn reserve(
+        &mut self,
+        sweep: &'a Sweep,
+        position: &Position,
+    ) -> Option<()> {
+        let reserved = self.kept.iter().filter(|kept| kept.wait.is_some());
+        let mut reserved = reserved.flat_map(|kept| &kept.places);
+        if !takes_several(&sweep.spec) || reserved.any(|place| self.can_use(sweep, place.first())) {
+            return None;
+        }
+        let load = self.load_with(|_| true);
+        let load = load.as_ref().unwrap_or(&self.load);
+        if !self.has_idle_slot(sweep, load) {
+            return None; // there is nothing to keep yet
+        }
+        let ends = self.holders.iter().enumerate();
+        let ends = ends.filter_map(|(index, holder)| Some((self.end_of(holder, position)?, index)));
+        let mut ends: Vec<(WallMs, usize)> = ends.collect();
+        ends.sort_unstable();
+        let candidates = ends.iter().map(|(_, index)| *index).collect();
+        let (chosen, mut groups) = self.decide_room(sweep, load, candidates, 1);
+        let places = groups.pop()?;
+        ends.retain(|(_, index)| chosen.contains(index));
+        let (now, short_ms) = (self.time.wall.0, self.leader.config.short_ms);
+        let is_long = |(end, index): &(WallMs, usize)| {
+            let ran_ms = now.saturating_sub(self.start_of(&self.holders[*index]).0);
+            ran_ms >= short_ms && end.0.saturating_sub(now) >= short_ms
+        };
+        let staying = chosen.iter().map(|index| &self.holders[*index]);
+        let starts = staying
+            .filter(|h| !h.is_leaving)
+            .map(|h| self.start_of(h).0);
+        let is_recent = |start: u64| now.saturating_sub(start) < self.leader.config.moment_ms();
+        let is_patient = !self.is_overdue(sweep.id);
+        let wait = Some(Wait {
+            until: ends.last()?.0,
+            seems_long: is_patient && ends.iter().any(is_long),
+            is_overtaken: is_patient && starts.min().is_some_and(is_recent),
+        });
+        self.kept.push(Kept {
+            sweep,
+            places,
+            wait,
+        });
+        Some(())
+    }
+
+    fn can_use(&self, sweep: &Sweep, slot: SlotId) -> bool {
+        can_use(self.cluster, self.leader.abilities(), &sweep.spec, slot)
+    }
+
+    fn has_idle_slot(&self, sweep: &Sweep, load: &Load) -> bool {
+        let on_gpus = Account::of(sweep).on_gpus;
+        let load = self.leader.load_with_holds(self.cluster, sweep, load);
+        self.cluster.workers().any(|state| {
+            let mut slots = state.slots.keys().zip(&state.info.slots);
+            slots.any(|(&slot, info)| {
+                let worker = state.id();
+                let slot = SlotId { worker, slot };
+                (info.device != CPU) == on_gpus
+                    && load.attempts(slot) == 0
+                    && self.can_use(sweep, slot)
+            })
+        })
+    }
+
+    fn start_of(&self, holder: &Holder<'_>) -> WallMs {
+        let running = holder.running.as_ref();
+        let start = running.and_then(|(trial, _)| trial.limit_start());
+        start.unwrap_or(self.time.wall)
+    }
+
+    /// When a waiting trial can have the slots of an attempt at the latest; `None` for a server.
+    fn end_of(&self, holder: &Holder<'_>, waiting: &Position) -> Option<WallMs> {
+        let running = holder.running.as_ref();
+        if holder.is_leaving || running.is_some_and(|(_, position)| position.yields_to(waiting)) {
+            return Some(self.time.wall);
+        }
+        let spec = &holder.sweep.spec;
+        let no_limit = self.leader.config.short_ms.saturating_mul(NO_LIMIT);
+        let limit_ms = spec.limits.time.map_or(no_limit, |limit| limit.0);
+        (!is_server(spec)).then(|| WallMs(self.start_of(holder).0.saturating_add(limit_ms)))
+    }
+
+    /// Where trials of a sweep could start if these holders were gone.
+    pub(in crate::leader) fn places_without(
+        &self,
+        sweep: &Sweep,
+        load: &Load,
+        gone: &[usize],
+    ) -> Vec<Vec<Place>> {
+        let mut load = load.clone();
+        for holder in gone.iter().map(|index| &self.holders[*index]) {
+            for place in &holder.places {
+                load.remove(&holder.sweep.spec, place);
+            }
+        }
+        let free = self.leader.free_slots(self.cluster, sweep, &load);
+        free.unwrap_or_default()
+    }
+
+    /// Takes holders from the start of the list until `count` trials fit, and then leaves out those that are not needed for that. Returns
+    /// the rest, and the places of the trials. There are none if all holders are not enough.
+    pub(in crate::leader) fn decide_room(
+        &self,
+        sweep: &Sweep,
+        load: &Load,
+        mut gone: Vec<usize>,
+        count: usize,
+    ) -> (Vec<usize>, Vec<Vec<Place>>) {
+        let places = |gone: &[usize]| {
+            let mut groups = self.places_without(sweep, load, gone);
+            groups.truncate(count);
+            (groups.len() == count).then_some(groups)
+        };
+        let Some(mut groups) = places(&gone) else {
+            return (vec![], vec![]);
+        };
+        let mut too_few = 0;
+        while too_few < gone.len() {
+            let middle = usize::midpoint(too_few, gone.len());
+            match places(&gone[..middle]) {
+                Some(found) => {
+                    groups = found;
+                    gone.truncate(middle);
+                }
+                None => too_few = middle + 1,
+            }
+        }
+        // Most are on other workers, and need not be tried one by one.
+        let is_used = |on: &Place| groups.iter().flatten().any(|to| to.worker == on.worker);
+        gone.retain(|index| self.holders[*index].places.iter().any(is_used));
+        // The last one is needed, or fewer would have been enough.
+        for at in (0..gone.len().saturating_sub(1)).rev() {
+            if !self.holders[gone[at]].is_leaving {
+                let index = gone.remove(at);
+                match places(&gone) {
+                    Some(found) => groups = found,
+                    None => gone.insert(at, index),
+                }
+            }
+        }
+        (gone, groups)
+    }
+}

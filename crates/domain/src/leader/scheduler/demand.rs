@@ -1,0 +1,133 @@
+//! Tells pools which trials could start if there were more workers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::fair_share::{Account, Rank, size};
+use super::job_time::time_to_save;
+use crate::cluster::{Cluster, Sweep, TrialState, WorkerState};
+use crate::command::Admission;
+use crate::id::{SlotId, SweepId};
+use crate::job::JOB_LABEL;
+use crate::leader::Leader;
+use crate::placement::Load;
+use crate::pool::{Demand, Machine, Situation};
+
+/// Of sweeps that wait with the same needs, only this many are looked at.
+const QUEUE_FRONT: usize = 1_024;
+
+impl Leader {
+    /// What pools decide from.
+    pub fn situation(&self, cluster: &Cluster) -> Situation {
+        let waiting = self.agenda.fronts(QUEUE_FRONT);
+        let ranks: BTreeSet<Rank> = waiting.chain(self.agenda.active()).collect();
+        let sweeps = ranks.iter().filter_map(|rank| cluster.sweep(rank.sweep));
+        let mut queued: BTreeMap<SweepId, usize> = BTreeMap::new();
+        for queue in cluster.workers().flat_map(|worker| worker.slots.values()) {
+            for id in queue.iter().skip(1) {
+                *queued.entry(id.trial.sweep).or_default() += 1;
+            }
+        }
+        let (mut demands, mut promised) = (Vec::new(), BTreeMap::new());
+        for sweep in sweeps.filter(|sweep| sweep.runs_on_workers()) {
+            let queued = queued.get(&sweep.id).copied().unwrap_or(0);
+            let promised: &mut u64 = promised.entry(Account::of(sweep)).or_default();
+            for mut demand in self.demands(cluster, sweep, queued) {
+                // More workers do not help beyond the owner's limit of GPUs.
+                let allowed = self.members_allowed(cluster, sweep, *promised);
+                if allowed >= demand.group.0 {
+                    demand.members = demand.members.min(allowed);
+                    *promised = promised.saturating_add(size(&sweep.spec, demand.members));
+                    demands.push(demand);
+                }
+            }
+        }
+        let mut load = self.load(cluster);
+        for slot in self.slots_set_aside(cluster) {
+            load.block(slot);
+        }
+        let lost = self.lost_workers(cluster);
+        let lost = lost.filter_map(|lost| lost.info.labels.get(JOB_LABEL).cloned());
+        Situation {
+            demands,
+            machines: cluster
+                .workers()
+                .filter_map(|worker| self.machine(worker, &load))
+                .collect(),
+            lost_jobs: lost.collect(),
+        }
+    }
+
+    /// The members that running trials of a sweep could add, and those of the trials that could start.
+    ///
+    /// - `queued`: its attempts that wait behind others on a slot. They would move to a free one.
+    fn demands(&self, cluster: &Cluster, sweep: &Sweep, queued: usize) -> Vec<Demand> {
+        let resources = &sweep.spec.resources;
+        let (min, max) = (
+            usize::from(resources.min_workers()),
+            usize::from(resources.workers),
+        );
+        let demand = |members, group, save_ms| Demand {
+            sweep: sweep.name.clone(),
+            spec: sweep.spec.clone(),
+            members,
+            group,
+            save_ms,
+        };
+        let mut demands = Vec::new();
+        if min < max {
+            let running = sweep
+                .running()
+                .iter()
+                .filter_map(|number| sweep.live_trial(*number));
+            let members =
+                running.map(|trial| cluster.fleet().members(sweep.attempt_of(trial)).len());
+            let missing = members.map(|members| max.saturating_sub(members)).sum();
+            demands.push(demand(missing, (1, 1), 0));
+        }
+        let starts = self.pending.values().flat_map(|pending| &pending.starts);
+        let starts = starts.filter(|(trial, _)| trial.sweep == sweep.id).count();
+        let members = (startable_trials(sweep) + queued)
+            .saturating_mul(max)
+            .saturating_sub(starts);
+        if members > 0 {
+            demands.push(demand(members, (min, max), time_to_save(sweep)));
+        }
+        demands.retain(|demand| demand.members > 0);
+        demands
+    }
+
+    /// `None` for a worker that has no free slot and is no job. One that reconnects counts, because it is either back or removed soon.
+    fn machine(&self, worker: &WorkerState, load: &Load) -> Option<Machine> {
+        let status = self
+            .contacts
+            .get(&worker.id())
+            .map(|contact| &contact.status);
+        let is_open = worker.admission == Admission::Open
+            && status.is_none_or(|status| !status.leaving && !status.disk_full);
+        let mut load = load.of_worker(worker.id());
+        for &slot in worker.slots.keys().filter(|_| !is_open) {
+            let worker = worker.id();
+            load.block(SlotId { worker, slot });
+        }
+        let matters =
+            load.has_idle_slot(&worker.info) || worker.info.labels.contains_key(JOB_LABEL);
+        matters.then(|| Machine {
+            info: worker.info.clone(),
+            abilities: self.abilities()(worker.id()),
+            load,
+            time: self.job_time(worker.id()),
+        })
+    }
+}
+
+/// The number of trials that would start if there were enough slots. Not those that only train ahead of their promotion.
+fn startable_trials(sweep: &Sweep) -> usize {
+    let waiting = sweep.waiting().difference(sweep.promoted_early()).count();
+    let moves = match (sweep.next_move(), sweep.scheduler().kind().population()) {
+        (None, _) => 0,
+        (Some(_), Some(_)) => sweep.count(TrialState::Paused),
+        // The promotion after it depends on this one.
+        (Some(_), None) => 1,
+    };
+    (waiting + moves as usize + sweep.trials_left() as usize).min(sweep.parallel_left())
+}

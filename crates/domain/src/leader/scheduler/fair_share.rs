@@ -1,0 +1,244 @@
+//! Fair share: the order in which trials get slots.
+//!
+//! Each user's trials form a line, the running ones too. Of the waiting trials with the highest priority, that with the fewest GPUs ahead
+//! of it in its own line goes next; among equals, that of the user with less recent use. Within a line, sweeps take turns in the same way,
+//! and short ones come first.
+//!
+//! Cores have lines of their own. This module knows nothing of workers or the time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::cluster::Sweep;
+use crate::id::{LogIndex, SweepId};
+use crate::placement::{gpu_share, is_server};
+use crate::spec::Spec;
+
+/// Names a line.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::leader) struct Account {
+    owner: Option<Arc<str>>,
+    pub(in crate::leader) on_gpus: bool,
+    /// Servers take nothing from the share of trials.
+    for_servers: bool,
+}
+
+/// Shares only decide within a class. The smaller one comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::leader) struct Class {
+    negated_priority: i32,
+    is_no_server: bool,
+}
+
+/// What the order uses of a sweep. Sweeps without slots stand in their line in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::leader) struct Rank {
+    pub(in crate::leader) class: Class,
+    pub(in crate::leader) has_slots: bool,
+    /// It has run for longer than a short job does.
+    pub(in crate::leader) is_long: bool,
+    /// The log entry in which it was submitted, or last started a trial that it had not been forced to interrupt.
+    pub(in crate::leader) turn: LogIndex,
+    pub(in crate::leader) sweep: SweepId,
+}
+
+/// The order within a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Spot {
+    class: Class,
+    /// False for running trials that cannot make way.
+    is_movable: bool,
+    /// The size of the trials of its own sweep that are ahead of it.
+    in_sweep: u64,
+    is_long: bool,
+    is_waiting: bool,
+    turn: LogIndex,
+    sweep: SweepId,
+}
+
+/// Where a trial stands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::leader) struct Position {
+    account: Account,
+    spot: Spot,
+    /// The size of the trials that are ahead of it in its line.
+    pub(in crate::leader) ahead: u64,
+}
+
+/// A trial that has slots.
+pub(in crate::leader) struct Running {
+    pub(in crate::leader) account: Account,
+    pub(in crate::leader) rank: Rank,
+    pub(in crate::leader) is_movable: bool,
+    pub(in crate::leader) size: u64,
+}
+
+#[derive(Debug, Default)]
+struct Line {
+    /// In their order, each with its size and that of those before it.
+    running: Vec<(Spot, u64)>,
+    /// The size of the trials that were given slots since the line was formed.
+    served: u64,
+    recent_use: u64,
+    /// The next trial of each sweep that was added.
+    waiting: BTreeSet<Spot>,
+}
+
+/// The lines of all users, during one decision.
+#[derive(Debug, Default)]
+pub(in crate::leader) struct Lines {
+    lines: BTreeMap<Account, Line>,
+    /// The size of each sweep's running and served trials.
+    held: BTreeMap<SweepId, u64>,
+}
+
+impl Account {
+    pub(in crate::leader) fn of(sweep: &Sweep) -> Account {
+        Account {
+            owner: sweep.owner.clone(),
+            on_gpus: gpu_share(&sweep.spec) > 0,
+            for_servers: is_server(&sweep.spec),
+        }
+    }
+}
+
+impl Class {
+    pub(in crate::leader) fn of(spec: &Spec) -> Class {
+        Class {
+            negated_priority: -i32::from(spec.resources.priority),
+            is_no_server: !is_server(spec),
+        }
+    }
+}
+
+/// What a trial with this many members counts in its line: hundredths of GPUs, or else slots.
+pub(in crate::leader) fn size(spec: &Spec, members: usize) -> u64 {
+    let each = match gpu_share(spec) {
+        0 => u64::from(spec.resources.slots.max(1)),
+        share => u64::from(share),
+    };
+    each.saturating_mul(members as u64)
+}
+
+impl Spot {
+    fn new(rank: Rank, in_sweep: u64, is_movable: bool, is_waiting: bool) -> Spot {
+        Spot {
+            class: rank.class,
+            is_movable,
+            in_sweep,
+            is_long: rank.is_long,
+            is_waiting,
+            turn: rank.turn,
+            sweep: rank.sweep,
+        }
+    }
+}
+
+impl Position {
+    pub(in crate::leader) fn sweep(&self) -> SweepId {
+        self.spot.sweep
+    }
+
+    pub(in crate::leader) fn class(&self) -> Class {
+        self.spot.class
+    }
+
+    /// Whether this running trial should make way for a waiting one. Ties never count, or the two would interrupt each other in turn.
+    pub(in crate::leader) fn yields_to(&self, waiting: &Position) -> bool {
+        let (own, other) = (self.spot, waiting.spot);
+        if !own.is_movable || own.class != other.class {
+            return own.is_movable && own.class > other.class;
+        }
+        match self.account == waiting.account {
+            // A sweep's waiting trials are behind all its running ones, so it never interrupts itself.
+            true => (own.in_sweep, own.is_long) > (other.in_sweep, other.is_long),
+            false => self.account.on_gpus == waiting.account.on_gpus && self.ahead > waiting.ahead,
+        }
+    }
+}
+
+impl Line {
+    fn ahead_of(&self, spot: &Spot) -> u64 {
+        let count = self.running.partition_point(|(other, _)| other < spot);
+        self.served + self.running[..count].last().map_or(0, |(_, sum)| *sum)
+    }
+}
+
+impl Lines {
+    /// Forms the lines, and returns the position of each running trial. Those of a sweep must be in the order of their numbers.
+    pub(in crate::leader) fn new(running: &[Running]) -> (Lines, Vec<Position>) {
+        let mut all = Lines::default();
+        let mut spots = Vec::with_capacity(running.len());
+        for is_movable in [false, true] {
+            let group = running.iter().enumerate();
+            for (index, trial) in group.filter(|(_, trial)| trial.is_movable == is_movable) {
+                let held = all.held.entry(trial.rank.sweep).or_default();
+                spots.push((Spot::new(trial.rank, *held, is_movable, false), index));
+                *held += trial.size;
+            }
+        }
+        spots.sort_unstable();
+        let mut positions = Vec::with_capacity(running.len());
+        for (spot, index) in spots {
+            let account = running[index].account.clone();
+            let line = all.lines.entry(account.clone()).or_default();
+            let ahead = line.running.last().map_or(0, |(_, sum)| *sum);
+            line.running.push((spot, ahead + running[index].size));
+            let position = Position {
+                account,
+                spot,
+                ahead,
+            };
+            positions.push((index, position));
+        }
+        positions.sort_unstable_by_key(|(index, _)| *index);
+        (all, positions.into_iter().map(|(_, one)| one).collect())
+    }
+
+    /// Where the next trial of a sweep stands.
+    pub(in crate::leader) fn position(&self, account: &Account, rank: Rank) -> Position {
+        let spot = Spot::new(rank, self.held_by(rank.sweep), true, true);
+        let line = self.lines.get(account);
+        Position {
+            account: account.clone(),
+            spot,
+            ahead: line.map_or(0, |line| line.ahead_of(&spot)),
+        }
+    }
+
+    pub(in crate::leader) fn held_by(&self, sweep: SweepId) -> u64 {
+        self.held.get(&sweep).copied().unwrap_or(0)
+    }
+
+    /// Lets the next trial of a sweep wait.
+    pub(in crate::leader) fn add(&mut self, account: &Account, rank: Rank, recent_use: u64) {
+        let spot = Spot::new(rank, self.held_by(rank.sweep), true, true);
+        let line = self.lines.entry(account.clone()).or_default();
+        line.recent_use = recent_use;
+        line.waiting.insert(spot);
+    }
+
+    /// The waiting trial that goes next.
+    pub(in crate::leader) fn next(&self) -> Option<Position> {
+        let firsts = self.lines.iter().filter_map(|(account, line)| {
+            let spot = *line.waiting.first()?;
+            let (ahead, recent_use) = (line.ahead_of(&spot), line.recent_use);
+            // The key must grow along a line. Otherwise a trial that gets nothing would hold back one behind it that wins the tie.
+            Some(((spot.class, ahead, recent_use, spot), account))
+        });
+        let ((_, ahead, _, spot), account) = firsts.min_by_key(|(key, _)| *key)?;
+        Some(Position {
+            account: account.clone(),
+            spot,
+            ahead,
+        })
+    }
+
+    /// Takes a waiting trial out of its line. `size`: what its sweep has got in this turn.
+    pub(in crate::leader) fn serve(&mut self, position: &Position, size: u64) {
+        let line = self.lines.entry(position.account.clone()).or_default();
+        line.waiting.remove(&position.spot);
+        line.served += size;
+        *self.held.entry(position.sweep()).or_default() += size;
+    }
+}

@@ -1,0 +1,59 @@
+//! Compares the time that the jobs of workers have left with the time that trials need.
+
+use crate::cluster::{AttemptRecord, Sweep};
+use crate::fault::AttemptEnd;
+use crate::id::WorkerId;
+use crate::job::JobTime;
+use crate::leader::Leader;
+use crate::placement::is_server;
+
+/// Number of recent trials and attempts from which the time is estimated.
+const RECENT: usize = 9;
+
+impl Leader {
+    /// From the last heartbeat of a worker; `None` if it has no time limit.
+    pub(in crate::leader) fn job_time(&self, worker: WorkerId) -> Option<JobTime> {
+        self.contacts.get(&worker)?.status.job_time
+    }
+}
+
+/// Milliseconds that a trial of this sweep needs until its work is safe. For a program that saves no checkpoints, that is the median time of
+/// the latest attempts. 0 if trials can save, or if nothing is known yet.
+pub(in crate::leader) fn time_to_save(sweep: &Sweep) -> u64 {
+    if sweep.spec.program.is_none() || is_server(&sweep.spec) {
+        return 0;
+    }
+    // Trials that run tell nothing yet, and in a large fleet these are all of the newest ones.
+    let is_known =
+        |number: &u32| !sweep.running().contains(number) && !sweep.waiting().contains(number);
+    let ended = (0..sweep.next).rev().filter(is_known).take(RECENT);
+    let numbers = ended.chain(sweep.waiting().iter().copied().take(RECENT));
+    let mut attempts = Vec::new();
+    for trial in numbers.filter_map(|number| sweep.trial(number)) {
+        if !trial.checkpoints.is_empty() {
+            return 0;
+        }
+        attempts.extend(trial.history.iter().filter_map(end_and_time));
+    }
+    attempts.sort_unstable();
+    let mut times: Vec<u64> = attempts
+        .iter()
+        .rev()
+        .take(RECENT)
+        .map(|(_, ms)| *ms)
+        .collect();
+    times.sort_unstable();
+    times.get(times.len() / 2).copied().unwrap_or(0)
+}
+
+/// When an attempt has ended, and the time that it shows to be necessary.
+fn end_and_time(attempt: &AttemptRecord) -> Option<(u64, u64)> {
+    let (at, end) = attempt.ended.as_ref()?;
+    let ms = at.0.saturating_sub(attempt.started.0);
+    match end {
+        AttemptEnd::Reached => Some((at.0, ms)),
+        // It needs more than it had.
+        AttemptEnd::Yielded => Some((at.0, ms.saturating_add(ms / 10))),
+        _ => None,
+    }
+}

@@ -1,0 +1,272 @@
+//! Which sweeps the leader has to look at. It is updated only for sweeps that have changed.
+//!
+//! Sweeps that need slots wait in one queue for each user and kind of [`Needs`]. The leader goes through a queue only until a sweep gets
+//! nothing. So its work depends on the numbers of slots and queues, and not on the number of sweeps.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use super::fair_share::{Account, Class, Rank, size};
+use super::place::needs_slots;
+use super::usage::Usage;
+use crate::cluster::{Cluster, Revision, Sweep, SweepState};
+use crate::id::{LogIndex, Now, SweepId, WallMs};
+use crate::leader::asks::may_be_exhausted;
+use crate::leader::finish::{decide_ending, time_limit_end};
+use crate::leader::{LeaderConfig, Time};
+use crate::placement::Needs;
+use crate::select::DEPLOYMENT;
+
+/// If a sweep gets no slot, those behind it in its queue get none either.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::leader) struct Queue {
+    account: Account,
+    needs: Needs,
+    /// The logarithm of `limits.time`. Short trials may use slots that long ones may not, and the queues must stay few.
+    time_class: Option<u32>,
+}
+
+/// What is known about a sweep that has not ended.
+#[derive(Clone, Debug, PartialEq)]
+struct Entry {
+    rank: Rank,
+    account: Account,
+    /// `None` unless it needs slots.
+    queue: Option<Arc<Queue>>,
+    /// There may be something to decide, even if no slot is free.
+    is_active: bool,
+    runs_on_workers: bool,
+    /// The size of its running trials.
+    held: u64,
+    /// For how long it has had slots, up to `seen`.
+    ran_ms: u64,
+    seen: Now,
+    time_limit_end: Option<WallMs>,
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::leader) struct Agenda {
+    /// Changes up to this one are taken into account.
+    seen: Option<Revision>,
+    config: LeaderConfig,
+    entries: BTreeMap<SweepId, Entry>,
+    active: BTreeSet<Rank>,
+    /// No queue is empty.
+    queues: BTreeMap<Arc<Queue>, BTreeSet<Rank>>,
+    queued: usize,
+    queued_by_class: BTreeMap<Class, usize>,
+    /// The long sweeps that need slots and have none, and since when.
+    long_waiting: BTreeSet<(Now, SweepId)>,
+    on_workers: usize,
+    time_limits: BTreeSet<(WallMs, SweepId)>,
+    pub(in crate::leader) usage: Usage,
+    /// The sweeps of servers that are not cancelled, each with the name of its deployment.
+    pub(in crate::leader) deployments: BTreeMap<SweepId, String>,
+}
+
+impl Agenda {
+    pub(in crate::leader) fn new(config: LeaderConfig) -> Agenda {
+        Agenda {
+            seen: None,
+            config,
+            long_waiting: BTreeSet::new(),
+            entries: BTreeMap::new(),
+            active: BTreeSet::new(),
+            queues: BTreeMap::new(),
+            queued: 0,
+            queued_by_class: BTreeMap::new(),
+            on_workers: 0,
+            time_limits: BTreeSet::new(),
+            usage: Usage::new(config.short_ms),
+            deployments: BTreeMap::new(),
+        }
+    }
+
+    /// Takes in what has changed since the last call. Returns the changed sweeps that have ended or were deleted.
+    pub(in crate::leader) fn update(&mut self, time: Time, cluster: &Cluster) -> Vec<SweepId> {
+        self.usage.set_time(time.now);
+        let mut closed = Vec::new();
+        for id in cluster.changed_sweeps(self.seen.replace(cluster.revision())) {
+            let before = self.remove(id);
+            if let Some(before) = before.as_ref().filter(|before| before.held > 0) {
+                self.usage.give_back(&before.account, before.held);
+            }
+            let sweep = cluster
+                .sweep(id)
+                .filter(|s| s.state != SweepState::Cancelled);
+            match sweep.and_then(|sweep| sweep.spec.tracking.tags.get(DEPLOYMENT)) {
+                Some(name) => self.deployments.insert(id, name.clone()),
+                None => self.deployments.remove(&id),
+            };
+            let Some(sweep) = sweep.filter(|sweep| !sweep.state.is_terminal()) else {
+                closed.push(id);
+                continue;
+            };
+            let (turn, ran_ms) = match before {
+                Some(was) if was.held > 0 => (was.rank.turn, was.ran_ms + time.now.since(was.seen)),
+                Some(was) => (was.rank.turn, was.ran_ms),
+                None if sweep.next == 0 => (cluster.applied(), 0),
+                // It has begun under another leader, or continues after its end.
+                None => (cluster.applied(), sweep.running_ms(time.wall)),
+            };
+            let entry = self.entry_of(sweep, turn, ran_ms, time.now);
+            if entry.held > 0 {
+                self.usage.take(&entry.account, entry.held);
+            }
+            self.insert(entry);
+        }
+        // A long sweep counts as short again after a while, or its user's new ones could keep it waiting for ever.
+        while let Some(&(since, id)) = self.long_waiting.first()
+            && time.now.since(since) >= self.config.patience_ms()
+            && let Some(mut entry) = self.remove(id)
+        {
+            (entry.ran_ms, entry.rank.is_long) = (0, false);
+            self.insert(entry);
+        }
+        closed
+    }
+
+    /// A sweep has had its turn, so its user's other sweeps now come first.
+    pub(in crate::leader) fn record_turn(&mut self, id: SweepId, turn: LogIndex) {
+        if let Some(mut entry) = self.remove(id) {
+            entry.rank.turn = turn;
+            self.insert(entry);
+        }
+    }
+
+    pub(in crate::leader) fn rank(&self, id: SweepId) -> Option<Rank> {
+        self.entries.get(&id).map(|entry| entry.rank)
+    }
+
+    /// `None` unless the sweep needs slots.
+    pub(in crate::leader) fn queue(&self, id: SweepId) -> Option<&Arc<Queue>> {
+        self.entries.get(&id)?.queue.as_ref()
+    }
+
+    /// Whether a sweep needs slots.
+    pub(in crate::leader) fn is_queued(&self, id: SweepId) -> bool {
+        self.queue(id).is_some()
+    }
+
+    /// The sweeps that have running trials or may end.
+    pub(in crate::leader) fn active(&self) -> impl Iterator<Item = Rank> + '_ {
+        self.active.iter().copied()
+    }
+
+    /// The first sweep of each queue.
+    pub(in crate::leader) fn heads(&self) -> impl Iterator<Item = Rank> + '_ {
+        self.fronts(1)
+    }
+
+    /// The first sweeps of each queue, up to `count` of each.
+    pub(in crate::leader) fn fronts(&self, count: usize) -> impl Iterator<Item = Rank> + '_ {
+        let queues = self.queues.values();
+        queues.flat_map(move |queue| queue.iter().take(count).copied())
+    }
+
+    /// The next sweep in the queue of this one.
+    pub(in crate::leader) fn behind(&self, rank: Rank) -> Option<Rank> {
+        let queue = self.queues.get(self.queue(rank.sweep)?)?;
+        queue.range((Excluded(rank), Unbounded)).next().copied()
+    }
+
+    /// Whether several sweeps need slots.
+    pub(in crate::leader) fn is_contended(&self) -> bool {
+        self.queued > 1
+    }
+
+    /// The number of sweeps of this class that need slots.
+    pub(in crate::leader) fn queued_in(&self, class: Class) -> usize {
+        self.queued_by_class.get(&class).copied().unwrap_or(0)
+    }
+
+    /// The number of running sweeps whose trials run on workers.
+    pub(in crate::leader) fn on_workers(&self) -> usize {
+        self.on_workers
+    }
+
+    /// The sweeps whose `search.limit.time` is over, oldest first.
+    pub(in crate::leader) fn overdue(&self, wall: WallMs) -> BTreeSet<SweepId> {
+        let overdue = self.time_limits.iter().take_while(|(end, _)| *end <= wall);
+        overdue.map(|(_, id)| *id).collect()
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        let rank = entry.rank;
+        if entry.is_active {
+            self.active.insert(rank);
+        }
+        if let Some(queue) = &entry.queue {
+            let ranks = self.queues.entry(Arc::clone(queue)).or_default();
+            ranks.insert(rank);
+            self.queued += 1;
+            if rank.is_long && !rank.has_slots {
+                self.long_waiting.insert((entry.seen, rank.sweep));
+            }
+            *self.queued_by_class.entry(rank.class).or_default() += 1;
+        }
+        self.on_workers += usize::from(entry.runs_on_workers);
+        if let Some(end) = entry.time_limit_end {
+            self.time_limits.insert((end, rank.sweep));
+        }
+        self.entries.insert(rank.sweep, entry);
+    }
+
+    fn remove(&mut self, id: SweepId) -> Option<Entry> {
+        let entry = self.entries.remove(&id)?;
+        let rank = entry.rank;
+        self.active.remove(&rank);
+        if let Some(queue) = &entry.queue
+            && let Some(ranks) = self.queues.get_mut(queue)
+        {
+            ranks.remove(&rank);
+            self.queued -= 1;
+            self.long_waiting.remove(&(entry.seen, id));
+            *self.queued_by_class.entry(rank.class).or_default() -= 1;
+            if ranks.is_empty() {
+                self.queues.remove(queue);
+            }
+        }
+        self.on_workers -= usize::from(entry.runs_on_workers);
+        if let Some(end) = entry.time_limit_end {
+            self.time_limits.remove(&(end, id));
+        }
+        Some(entry)
+    }
+
+    fn entry_of(&self, sweep: &Sweep, turn: LogIndex, ran_ms: u64, seen: Now) -> Entry {
+        let (spec, account) = (&sweep.spec, Account::of(sweep));
+        let queue = needs_slots(sweep).then(|| Queue {
+            account: account.clone(),
+            needs: Needs::of(spec),
+            time_class: spec.limits.time.and_then(|limit| limit.0.checked_ilog2()),
+        });
+        let has_slots = !spec.is_external() && !sweep.running().is_empty();
+        let is_active = has_slots
+            || (sweep.runs_on_workers() && !sweep.promoted_early().is_empty())
+            || (spec.is_external() && may_be_exhausted(sweep))
+            || decide_ending(sweep).is_some();
+        let members = sweep.running().len() * usize::from(spec.resources.min_workers());
+        Entry {
+            rank: Rank {
+                class: Class::of(spec),
+                has_slots,
+                is_long: ran_ms >= self.config.short_ms,
+                turn,
+                sweep: sweep.id,
+            },
+            account,
+            queue: queue.map(Arc::new),
+            is_active,
+            runs_on_workers: sweep.runs_on_workers(),
+            held: if has_slots { size(spec, members) } else { 0 },
+            ran_ms,
+            seen,
+            time_limit_end: time_limit_end(sweep),
+        }
+    }
+}

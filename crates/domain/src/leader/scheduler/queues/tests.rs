@@ -1,0 +1,335 @@
+//! The agenda saves work, and changes no decision.
+
+use std::collections::VecDeque;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::ability::Abilities;
+use crate::cluster::SWEEPS_READ;
+use crate::command::{Command, SweepAction};
+use crate::fault::{AttemptEnd, Failure, failed};
+use crate::id::WorkerId;
+use crate::leader::scheduler::fair_share::{Lines, Running};
+use crate::leader::{Action, Input, Leader, LeaderConfig};
+use crate::order::{SlotInfo, WorkerEvent, WorkerInfo, WorkerStatus};
+use crate::placement::PROGRAMS;
+use crate::suggest::Suggester;
+
+const SEARCH: &str = "search: { sampler: { kind: random, seed: 1 }, limit: { trials: 3, time: 2s }, parameters: { model.x: { min: 0.0, max: 1.0 } } }";
+const MLP: &str = "data: { dataset: d, label: y }\ntask: classification\nmodel: { kind: mlp }";
+const EXTERNAL: &str = "kind: sweep\nversion: 1\nname: study\ntrials: external\n\
+    search: { objective: { metric: loss, goal: minimize }, limit: { trials: 3 }, parameters: { x: { min: 0.0, max: 1.0 } } }\n";
+/// The ends of specs with different needs.
+const KINDS: [&str; 9] = [
+    "",
+    "resources: { priority: 1 }",
+    "resources: { slots: 2 }",
+    "resources: { slots: 4 }",
+    "resources: { gpu: 1 }",
+    "resources: { workers: 2 }",
+    "resources: { workers: { min: 1, max: 3 }, priority: -1 }",
+    "resources: { labels: { zone: none } }",
+    SEARCH,
+];
+
+/// A leader whose proposals and requests to samplers wait until the test handles them.
+struct Fleet {
+    cluster: Cluster,
+    leader: Leader,
+    time: Time,
+    actions: VecDeque<Action>,
+    /// Whether each decision is compared with that of a leader who gives all sweeps a turn.
+    is_compared: bool,
+    /// Two users submit in turn.
+    submitted: usize,
+}
+
+impl Fleet {
+    fn new(workers: &[&[&str]], is_compared: bool) -> Fleet {
+        let (cluster, time) = (Cluster::new(), Time::default());
+        let config = LeaderConfig {
+            silent_ms_max: u64::MAX,
+            ..LeaderConfig::default()
+        };
+        let (leader, _) = Leader::new(time, config, &cluster);
+        let actions = VecDeque::new();
+        let mut fleet = Fleet {
+            cluster,
+            leader,
+            time,
+            actions,
+            is_compared,
+            submitted: 0,
+        };
+        for (number, devices) in (1..).zip(workers) {
+            fleet.connect(number, devices, Abilities::ALL);
+        }
+        fleet
+    }
+
+    fn connect(&mut self, number: u64, devices: &[&str], abilities: Abilities) {
+        let slot = |device: &&str| SlotInfo {
+            device: (*device).to_owned(),
+        };
+        let info = WorkerInfo {
+            worker: WorkerId(number),
+            name: format!("w{number}"),
+            slots: devices.iter().map(slot).collect(),
+            labels: [(PROGRAMS.to_owned(), "yes".to_owned())].into(),
+            memory: 1 << 30,
+            version: "1".to_owned(),
+            numerics: "same".to_owned(),
+        };
+        let status = WorkerStatus::default();
+        self.lead(Input::Connected {
+            info,
+            abilities,
+            status,
+        });
+        self.settle();
+    }
+
+    fn lead(&mut self, input: Input) {
+        let (time, cluster) = (self.time, &self.cluster);
+        let expected = self.is_compared.then(|| {
+            let mut thorough = self.leader.clone();
+            let agenda = &mut thorough.agenda;
+            agenda.update(time, cluster);
+            let open = cluster.sweeps().filter(|sweep| !sweep.state.is_terminal());
+            let open: Vec<&Sweep> = open.collect();
+            assert_eq!(agenda.entries.len(), open.len());
+            for sweep in open {
+                let entry = agenda.remove(sweep.id).unwrap();
+                let fresh = agenda.entry_of(sweep, entry.rank.turn, entry.ran_ms, entry.seen);
+                assert_eq!(entry, fresh);
+                agenda.insert(Entry {
+                    is_active: true,
+                    ..entry
+                });
+            }
+            thorough.step(time, cluster, input.clone())
+        });
+        let actions = self.leader.step(time, cluster, input);
+        assert_eq!(&actions, expected.as_ref().unwrap_or(&actions));
+        self.actions.extend(actions);
+    }
+
+    fn apply(&mut self, tag: Option<u64>, commands: Vec<Command>) {
+        let index = LogIndex(self.cluster.applied().0 + 1);
+        let apply = |command| self.cluster.apply(index, command);
+        let effects = commands.into_iter().flat_map(apply).collect();
+        self.lead(Input::Applied { tag, effects });
+    }
+
+    fn handle_action(&mut self) {
+        match self.actions.pop_front() {
+            Some(Action::Propose { tag, commands }) => self.apply(Some(tag), commands),
+            Some(Action::Suggest {
+                sweep,
+                first,
+                count,
+                seen,
+            }) => {
+                let mut suggester = Suggester::new();
+                suggester.rebuild_sweep(&self.cluster, sweep);
+                let (parameters, exhausted) = suggester.suggest(sweep, first, count);
+                self.lead(Input::Suggested {
+                    sweep,
+                    first,
+                    seen,
+                    parameters,
+                    exhausted,
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn settle(&mut self) {
+        while !self.actions.is_empty() {
+            self.handle_action();
+        }
+    }
+
+    fn submit(&mut self, spec: &str) {
+        let request = self.cluster.applied().0;
+        let command = Command::CreateSweep {
+            request,
+            name: format!("s{request}"),
+            spec: spec.to_owned(),
+            dataset: None,
+            at: self.time.wall,
+        };
+        let (who, command) = (format!("user{}", self.submitted % 2), Box::new(command));
+        self.submitted += 1;
+        self.apply(None, vec![Command::By { who, command }]);
+    }
+
+    /// Ends one of the attempts that have a slot.
+    fn end(&mut self, choice: usize, end: AttemptEnd) {
+        let workers = self.cluster.workers();
+        let attempts =
+            workers.flat_map(|w| w.attempts().map(move |(_, id)| (w.id(), w.next_event, id)));
+        let attempts: Vec<_> = attempts.collect();
+        if let Some(&(worker, sequence, id)) = attempts.get(choice % attempts.len().max(1)) {
+            let events = vec![(sequence, WorkerEvent::Ended { id, end })];
+            self.lead(Input::Events { worker, events });
+        }
+    }
+
+    fn tick(&mut self) {
+        let ms = self.time.now.0 + 100;
+        self.time = Time {
+            now: Now(ms),
+            wall: WallMs(ms),
+        };
+        self.lead(Input::Tick);
+    }
+}
+
+fn canonical(rest: &str) -> String {
+    let work = match rest {
+        _ if rest.contains("slots") || rest.contains("gpu") => "command: [train]",
+        _ if rest.contains("workers") => MLP,
+        _ => "model: { kind: noop, x: 0.5 }",
+    };
+    let text = format!("kind: sweep\nversion: 1\nname: job\n{work}\n{rest}\n");
+    crate::spec::check(text.as_bytes(), &[])
+        .unwrap()
+        .canonical()
+}
+
+/// How often sweeps are looked at for a tick, a submission, the end of a trial with the start of the next, and the reasons in the log.
+fn work(workers: &[&[&str]], waiting_per_kind: usize) -> [u64; 4] {
+    let mut fleet = Fleet::new(workers, false);
+    let external = crate::spec::check(EXTERNAL.as_bytes(), &[]).unwrap();
+    let external = external.canonical();
+    let specs = KINDS.map(canonical);
+    for _ in 0..waiting_per_kind {
+        for spec in specs.iter().chain([&external]) {
+            fleet.submit(spec);
+            fleet.settle();
+        }
+    }
+    // The first tick after a submission stops the clock of a sweep that waits.
+    fleet.tick();
+    fleet.settle();
+    let steps: [&dyn Fn(&mut Fleet); 4] = [
+        &Fleet::tick,
+        &|fleet| fleet.submit(&specs[0]),
+        &|fleet| fleet.end(0, AttemptEnd::Reached),
+        &|fleet| {
+            let (leader, cluster) = (&fleet.leader, &fleet.cluster);
+            let foremost = leader.foremost_sweeps().into_iter();
+            let foremost = foremost.filter_map(|id| cluster.sweep(id));
+            assert!(!leader.why_sweeps(cluster, foremost).is_empty());
+        },
+    ];
+    steps.map(|step| {
+        let before = SWEEPS_READ.get();
+        step(&mut fleet);
+        fleet.settle();
+        SWEEPS_READ.get() - before
+    })
+}
+
+#[test]
+fn the_work_does_not_grow_with_the_number_of_waiting_sweeps() {
+    let fleets: [&[&[&str]]; 2] = [&[], &[&["cpu"; 4], &["cpu", "cpu", "cuda:0"]]];
+    for workers in fleets {
+        let few = work(workers, 20);
+        assert!(few[0] > 0 && few[1] > 0, "nothing is counted");
+        assert_eq!(work(workers, 200), few);
+    }
+}
+
+/// Trains a linear model. `data`: further keys of it.
+fn linear(data: &str) -> String {
+    let text = format!(
+        "kind: sweep\nversion: 1\nname: job\ntask: classification\nmodel: {{ kind: linear }}\ndata: {{ dataset: d, label: y, {data} }}\n"
+    );
+    let spec = crate::spec::check(text.as_bytes(), &[]);
+    spec.unwrap().canonical()
+}
+
+#[test]
+fn a_sweep_that_needs_newer_workers_does_not_block_the_others() {
+    for (data, key) in [
+        ("positive: fraud", "data.positive"),
+        ("weight: w", "data.weight"),
+    ] {
+        let mut fleet = Fleet::new(&[], true);
+        // Sweeps that wait for a worker are in their queues when it comes.
+        fleet.submit(&linear(data));
+        fleet.submit(&linear("batch: 8"));
+        fleet.settle();
+        let sweeps_on = |fleet: &Fleet, worker| {
+            let attempts = fleet.cluster.worker(WorkerId(worker)).unwrap().attempts();
+            attempts.map(|(_, id)| id.trial.sweep.0).collect::<Vec<_>>()
+        };
+        fleet.connect(1, &["cpu"; 2], Abilities::NONE);
+        assert_eq!(sweeps_on(&fleet, 1), [1], "{data}");
+        let why = fleet
+            .leader
+            .why_sweeps(&fleet.cluster, fleet.cluster.sweeps());
+        let why = &why[&SweepId(0)];
+        assert!(
+            why.starts_with("waits: workers of an earlier version cannot"),
+            "{why}"
+        );
+        assert!(why.contains(key), "{why}");
+        fleet.connect(2, &["cpu"], Abilities::ALL);
+        assert_eq!(sweeps_on(&fleet, 2), [0], "{data}");
+    }
+}
+
+/// The agenda leaves out the sweeps behind one that has got nothing, so they must not decide a tie between two users.
+#[test]
+fn a_waiting_sweep_does_not_change_the_order_of_others() {
+    let mut fleet = Fleet::new(&[], false);
+    (0..4).for_each(|_| fleet.submit(&canonical(SEARCH)));
+    let entry = |id| fleet.leader.agenda.entries[&SweepId(id)].clone();
+    let order = |waiting: &[u32]| {
+        let running = [0, 3].map(entry).map(|one| Running {
+            account: one.account,
+            rank: one.rank,
+            is_movable: true,
+            size: 1,
+        });
+        let (mut lines, _) = Lines::new(&running);
+        for one in waiting.iter().copied().map(entry) {
+            lines.add(&one.account, one.rank, 0);
+        }
+        let next = || lines.next().inspect(|next| lines.serve(next, 0));
+        let ids = std::iter::from_fn(next).map(|next| next.sweep().0);
+        Vec::from_iter(ids.filter(|id| *id != 2))
+    };
+    assert_eq!(order(&[0, 1]), order(&[0, 1, 2]));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(6))]
+    #[test]
+    fn sweeps_that_get_no_turn_would_do_nothing(steps in prop::collection::vec((0..12_u8, 0..360_usize), 300)) {
+        let specs = KINDS.map(canonical);
+        let workers: [&[&str]; 4] = [&["cpu"; 4], &["cpu"; 4], &["cpu"; 2], &["cpu", "cuda:0", "cuda:1"]];
+        let mut fleet = Fleet::new(&workers, true);
+        for (step, choice) in steps {
+            match step {
+                0..=2 => fleet.submit(&specs[choice % specs.len()]),
+                3 | 4 => fleet.end(choice, AttemptEnd::Reached),
+                5 => fleet.end(choice, failed(Failure::Io, "")),
+                6 => fleet.tick(),
+                7 => {
+                    let actions = [SweepAction::Pause, SweepAction::Resume, SweepAction::Cancel { save: false }, SweepAction::Delete];
+                    let (sweep, at) = (SweepId(choice as u32 / 8), fleet.time.wall);
+                    let action = actions[choice % 4].clone();
+                    fleet.apply(None, vec![Command::ControlSweep { sweep, action, at }]);
+                }
+                8 | 9 => fleet.handle_action(),
+                _ => fleet.settle(),
+            }
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! One decision about slots: the waiting trials take turns in the order of [`super::fair_share`].
+//!
+//! A trial takes free slots, or else those of trials that make way for it, or else reserves some. If it gets none, the others in its queue
+//! are not looked at.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::vec::IntoIter;
+
+use super::backfill::{Holder, Kept};
+use super::fair_share::{Account, Lines, Position, Rank, size};
+use super::fill::{Fill, Need};
+use super::queues::Queue;
+use super::servers::crowding;
+use super::slots::take_slots;
+use crate::cluster::{Cluster, Sweep};
+use crate::command::Command;
+use crate::id::{Now, SweepId, TrialId};
+use crate::leader::health::blame::Site;
+use crate::leader::{Action, Leader, Pending, Time};
+use crate::placement::{Load, Place, Skip};
+
+/// For so many waiting trials at a time, others make way. Each takes a search, in each decision until they have saved.
+const WAYS_MAX: usize = 32;
+
+/// The sweep with the first reservation of GPUs, or of cores.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::leader) struct Keeper {
+    pub(in crate::leader) sweep: SweepId,
+    since: Now,
+}
+
+/// How the turn of a sweep has ended.
+enum Turn {
+    /// Its trials of this size have slots, or will get them.
+    Served(u64),
+    /// It has taken nothing, but the next sweep in its queue might.
+    Passed,
+    Blocked,
+}
+
+/// Each with whether the job waits for the end of a repair.
+type ShunnedSites = Vec<(Site, bool)>;
+
+pub(in crate::leader) struct Round<'a> {
+    pub(in crate::leader) leader: &'a mut Leader,
+    pub(in crate::leader) time: Time,
+    pub(in crate::leader) cluster: &'a Cluster,
+    /// Without kept slots.
+    pub(in crate::leader) load: Load,
+    pub(in crate::leader) holders: Vec<Holder<'a>>,
+    pub(in crate::leader) kept: Vec<Kept<'a>>,
+    pub(in crate::leader) proposed: BTreeSet<TrialId>,
+    pub(in crate::leader) ways_left: usize,
+    /// The commands that interrupt trials.
+    pub(in crate::leader) stops: Vec<Command>,
+    /// A single sweep needs no order, and nobody is in its way.
+    is_alone: bool,
+    lines: Lines,
+    /// The sweeps that were put into the lines.
+    offered: BTreeSet<SweepId>,
+    blocked: BTreeSet<Arc<Queue>>,
+    /// The same for the jobs of a queue that stay away from the same sites. A bad machine may leave hundreds of them.
+    blocked_jobs: BTreeSet<(Arc<Queue>, ShunnedSites)>,
+    /// What each user has got. It counts towards their limit.
+    promised: BTreeMap<Account, u64>,
+    fills: BTreeMap<Rank, Fill<'a>>,
+    actions: Vec<Action>,
+}
+
+impl<'a> Round<'a> {
+    pub(in crate::leader) fn new(
+        leader: &'a mut Leader,
+        time: Time,
+        cluster: &'a Cluster,
+        load: Load,
+    ) -> Round<'a> {
+        let is_alone = leader.agenda.on_workers() <= 1;
+        let (holders, lines) = match is_alone {
+            true => Default::default(),
+            false => leader.holders(cluster),
+        };
+        Round {
+            proposed: leader.proposed_trials(),
+            leader,
+            time,
+            cluster,
+            load,
+            holders,
+            kept: Vec::new(),
+            ways_left: WAYS_MAX,
+            stops: Vec::new(),
+            is_alone,
+            lines,
+            offered: BTreeSet::new(),
+            blocked: BTreeSet::new(),
+            blocked_jobs: BTreeSet::new(),
+            promised: BTreeMap::new(),
+            fills: BTreeMap::new(),
+            actions: Vec::new(),
+        }
+    }
+
+    /// Gives turns to these sweeps, and to those behind them in their queues. Returns the actions, and the load with all kept slots.
+    pub(in crate::leader) fn play(mut self, first: &BTreeSet<Rank>) -> (Vec<Action>, Load) {
+        let mut overdue = self.overdue_keepers();
+        for rank in first.iter().chain(overdue.iter().map(|(rank, _)| rank)) {
+            self.offer(*rank);
+        }
+        while let Some(next) = self.lines.next() {
+            // A keeper that has waited long enough goes before all others of its class.
+            let due = overdue
+                .iter()
+                .position(|(rank, _)| rank.class <= next.class());
+            let position = match due.map(|at| overdue.remove(at)) {
+                Some((rank, account)) => self.lines.position(&account, rank),
+                None => next,
+            };
+            self.take_turn(&position);
+        }
+        self.update_keepers();
+        self.finish()
+    }
+
+    /// Puts a sweep into its line, if it needs slots.
+    fn offer(&mut self, rank: Rank) {
+        let mut next = Some(rank).filter(|rank| self.leader.agenda.is_queued(rank.sweep));
+        while let Some(rank) = next.filter(|rank| self.offered.insert(rank.sweep)) {
+            self.add_to_line(rank);
+            // Proposed starts have moved it back in its line, but not yet in its queue.
+            let has_moved = !rank.has_slots && self.lines.held_by(rank.sweep) > 0;
+            next = self.leader.agenda.behind(rank).filter(|_| has_moved);
+        }
+    }
+
+    fn add_to_line(&mut self, rank: Rank) {
+        if let Some(sweep) = self.cluster.sweep(rank.sweep) {
+            self.leader.note_sampler(sweep);
+            let account = Account::of(sweep);
+            let recent_use = self.leader.agenda.usage.recent_use(&account);
+            self.lines.add(&account, rank, recent_use);
+        }
+    }
+
+    fn take_turn(&mut self, position: &Position) -> Option<()> {
+        // The position leaves its line, whatever follows.
+        self.lines.serve(position, 0);
+        let (id, agenda) = (position.sweep(), &self.leader.agenda);
+        let (rank, queue) = (agenda.rank(id)?, Arc::clone(agenda.queue(id)?));
+        if self.blocked.contains(&queue) {
+            return None;
+        }
+        let (sweep, behind) = (self.cluster.sweep(id)?, agenda.behind(rank));
+        let job = (Arc::clone(&queue), self.leader.shunned_by_job(sweep));
+        if self.blocked_jobs.contains(&job) {
+            self.offer(behind?);
+            return None;
+        }
+        let fill = self.fills.remove(&rank);
+        let mut fill = fill.unwrap_or_else(|| Fill::new(self.leader, sweep));
+        let turn = self.serve(sweep, position, &mut fill);
+        self.fills.insert(rank, fill);
+        let size = match turn {
+            Turn::Served(size) => size,
+            Turn::Passed => 0,
+            // The next sweep may use the slots that this one stays away from.
+            Turn::Blocked if self.leader.has_own_holds(id) => {
+                self.blocked_jobs.extend((!job.1.is_empty()).then_some(job));
+                0
+            }
+            Turn::Blocked => {
+                self.blocked.insert(queue);
+                return None;
+            }
+        };
+        if size > 0 && !self.is_alone {
+            self.lines.serve(position, size);
+            *self.promised.entry(Account::of(sweep)).or_default() += size;
+            self.add_to_line(rank);
+        }
+        self.offer(behind?);
+        Some(())
+    }
+
+    fn serve(&mut self, sweep: &'a Sweep, position: &Position, fill: &mut Fill<'a>) -> Turn {
+        let (time, cluster) = (self.time, self.cluster);
+        if self.peek(fill).is_none() {
+            return Turn::Passed;
+        }
+        let Some(allowed) = self.members_allowed(sweep) else {
+            return Turn::Blocked;
+        };
+        let load = self.load_with(|kept| self.would_delay(sweep, kept));
+        let load = load.as_ref().unwrap_or(&self.load);
+        let lacks_time = match self.leader.free_slots(cluster, sweep, load) {
+            Ok(free) => return self.fill_slots(sweep, position, fill, free, allowed),
+            Err(_) if self.is_alone => return Turn::Blocked,
+            Err(Skip::AllBusy { .. } | Skip::TooFew { .. }) => false,
+            Err(Skip::TooLittleTime) => true,
+            Err(_) => return Turn::Blocked,
+        };
+        while matches!(self.peek(fill), Some(Need::Soon(_))) {
+            fill.skip();
+        }
+        if self.peek(fill).is_none() {
+            return Turn::Passed;
+        }
+        if !lacks_time {
+            let removal = self.leader.remove_member(time, cluster, sweep);
+            self.actions.extend(removal);
+        }
+        match self.make_room(sweep, position, fill, allowed) {
+            Some(size) => Turn::Served(size),
+            // The trials of the next sweep may need less time.
+            None if lacks_time => Turn::Passed,
+            None => {
+                self.reserve(sweep, position);
+                Turn::Blocked
+            }
+        }
+    }
+
+    fn peek<'f>(&self, fill: &'f mut Fill<'a>) -> Option<&'f Need<'a>> {
+        fill.peek(self.leader, (self.time, self.cluster), &self.proposed)
+    }
+
+    /// What the owner's limit of GPUs leaves for a sweep; `None` if that is too little for a trial.
+    fn members_allowed(&mut self, sweep: &Sweep) -> Option<usize> {
+        let (leader, account) = (&*self.leader, Account::of(sweep));
+        let promised = self.promised.get(&account).copied().unwrap_or(0);
+        let allowed = leader.members_allowed(self.cluster, sweep, promised);
+        if allowed >= usize::from(sweep.spec.resources.min_workers()) {
+            return Some(allowed);
+        }
+        // The owner's smaller trials wait, too, or they would use up the limit again and again.
+        if leader.is_within_limit(sweep) && leader.can_ever_start(self.cluster, sweep) {
+            self.promised.insert(account, u64::from(u32::MAX));
+        }
+        None
+    }
+
+    /// How many of the trials for which there is room a sweep gets in one turn. No more than an equal part, so that the others can catch up.
+    /// One trial a turn would give the same, but take long in a large fleet.
+    pub(in crate::leader) fn turn_length(&self, position: &Position, room: usize) -> usize {
+        let sweeps = self.leader.agenda.queued_in(position.class());
+        (room / sweeps.max(1)).max(1)
+    }
+
+    fn fill_slots(
+        &mut self,
+        sweep: &'a Sweep,
+        position: &Position,
+        fill: &mut Fill<'a>,
+        mut free: Vec<Vec<Place>>,
+        mut allowed: usize,
+    ) -> Turn {
+        if self.leader.may_queue(sweep) {
+            // An empty slot takes two at once: one to run, and one to queue.
+            let empty = free.iter().filter(|places| self.load.is_idle(places));
+            let empty: Vec<Vec<Place>> = empty.cloned().collect();
+            free.extend(empty);
+        }
+        fill.capacity = fill.capacity.max(free.len());
+        let (cluster, spec) = (self.cluster, &*sweep.spec);
+        let (mut left, mut got) = (self.turn_length(position, free.len()), 0);
+        let mut free = free.into_iter();
+        while let Some(history) = self.peek(fill).map(|need| need.history(sweep))
+            && left > 0
+            && allowed >= usize::from(spec.resources.min_workers())
+        {
+            let proposed = self.leader.pending.values().chain([&fill.pending]);
+            let others = (history, &crowding(cluster, sweep, proposed));
+            let take = |free: &mut IntoIter<_>| take_slots(cluster, spec, &self.load, free, others);
+            let shunned = match self.peek(fill) {
+                Some(Need::Start(trial)) => self.leader.shunned(cluster, sweep, trial.number),
+                _ => None,
+            };
+            let places = match shunned {
+                Some(shunned) => shunned.choose(&mut free, take),
+                None => take(&mut free),
+            };
+            // What is left is not for this trial, but the next one may use it.
+            if places.is_none() && free.len() > 0 {
+                fill.skip();
+                continue;
+            }
+            let Some((mut places, need)) = places.and_then(|on| Some((on, fill.take()?))) else {
+                break;
+            };
+            places.truncate(allowed);
+            fill.start(self.time, need, &places);
+            for place in &places {
+                self.load.add(spec, place);
+            }
+            (left, allowed) = (left - 1, allowed - places.len());
+            got += size(spec, places.len());
+            self.holders.push(Holder {
+                sweep,
+                places,
+                running: None,
+                is_leaving: false,
+            });
+        }
+        Turn::Served(got)
+    }
+
+    /// Returns the keepers that others may no longer overtake.
+    fn overdue_keepers(&mut self) -> Vec<(Rank, Account)> {
+        let agenda = &self.leader.agenda;
+        let keepers = &mut self.leader.keepers;
+        keepers.retain(|_, keeper| agenda.is_queued(keeper.sweep));
+        let ids = self.leader.keepers.values().map(|keeper| keeper.sweep);
+        let entry = |id| Some((agenda.rank(id)?, Account::of(self.cluster.sweep(id)?)));
+        let overdue = ids.filter(|id| self.is_overdue(*id));
+        overdue.filter_map(entry).collect()
+    }
+
+    pub(in crate::leader) fn is_overdue(&self, sweep: SweepId) -> bool {
+        let patience_ms = self.leader.config.patience_ms();
+        let mut keepers = self.leader.keepers.values();
+        keepers.any(|one| one.sweep == sweep && self.time.now.since(one.since) >= patience_ms)
+    }
+
+    fn update_keepers(&mut self) {
+        for on_gpus in [false, true] {
+            let reservations = self.kept.iter().filter(|kept| kept.wait.is_some());
+            let mut sweeps = reservations.map(|kept| kept.sweep);
+            let first = sweeps.find(|sweep| Account::of(sweep).on_gpus == on_gpus);
+            let before = self.leader.keepers.get(&on_gpus).map(|keeper| keeper.sweep);
+            if let Some(sweep) = first.map(|sweep| sweep.id).filter(|id| Some(*id) != before) {
+                let keeper = Keeper {
+                    sweep,
+                    since: self.time.now,
+                };
+                self.leader.keepers.insert(on_gpus, keeper);
+            }
+        }
+    }
+
+    fn finish(mut self) -> (Vec<Action>, Load) {
+        for kept in &self.kept {
+            let slots = kept.places.iter().flat_map(Place::slot_ids);
+            let idle = slots.filter(|slot| self.load.attempts(*slot) == 0);
+            let idle = idle.map(|slot| (slot, kept.sweep.id));
+            self.leader.reserved.extend(idle);
+        }
+        let load = self.load_with(|_| true).unwrap_or(self.load);
+        for fill in self.fills.into_values() {
+            self.actions.extend(fill.finish(self.leader));
+        }
+        if !self.stops.is_empty() {
+            let pending = Pending {
+                preempts: true,
+                ..Pending::default()
+            };
+            self.actions.push(self.leader.propose(self.stops, pending));
+        }
+        (self.actions, load)
+    }
+}

@@ -1,0 +1,177 @@
+//! Finds and chooses the places for an attempt.
+
+use std::cell::{Cell, OnceCell};
+use std::vec::IntoIter;
+
+use super::job_time::time_to_save;
+use super::servers::Crowding;
+use crate::cluster::{AttemptRecord, Cluster, Sweep, WorkerState};
+use crate::command::Command;
+use crate::id::{AttemptId, SlotId, WorkerId};
+use crate::leader::{Leader, Time};
+use crate::numerics;
+use crate::order::WorkerInfo;
+use crate::placement::{
+    Load, Place, Skip, check_fit, decide_starts, has_several_gpus, holds_slots_alone,
+    must_mix_models, numerics_class, parts,
+};
+use crate::spec::Spec;
+
+impl Leader {
+    /// What the attempts take, including proposed ones.
+    pub(in crate::leader) fn load(&self, cluster: &Cluster) -> Load {
+        let mut load = Load::new();
+        for (_, sweep, place) in cluster
+            .workers()
+            .flat_map(|worker| cluster.places_on(worker))
+        {
+            load.add(&sweep.spec, &place);
+        }
+        for pending in self.pending.values() {
+            for (trial, place) in &pending.starts {
+                if let Some(sweep) = cluster.sweep(trial.sweep) {
+                    load.add(&sweep.spec, place);
+                }
+            }
+            // The next attempt can already be put behind one that ends, if that is allowed on its slot.
+            for (trial, slot) in &pending.ends {
+                if let Some(sweep) = cluster
+                    .sweep(trial.sweep)
+                    .filter(|s| !holds_slots_alone(&s.spec))
+                {
+                    let (worker, slots) = (slot.worker, vec![slot.slot]);
+                    load.remove(&sweep.spec, &Place { worker, slots });
+                }
+            }
+        }
+        load
+    }
+
+    /// Whether attempts can start on a worker now.
+    pub(in crate::leader) fn is_reachable(&self, worker: WorkerId) -> bool {
+        let contact = self.contacts.get(&worker);
+        contact.is_some_and(|c| c.connected && !c.status.leaving && !c.status.disk_full)
+    }
+
+    /// How many members of a sweep's attempts a worker can run at a time, or what it lacks.
+    pub(in crate::leader) fn check_fit(
+        &self,
+        sweep: &Sweep,
+        worker: &WorkerState,
+    ) -> Result<usize, Skip> {
+        self.abilities()(worker.id()).check(&sweep.spec)?;
+        let info = &worker.info;
+        check_fit(&sweep.spec, &info.labels, info.memory, &info.slots)
+    }
+
+    /// The places where attempts of this sweep can start now, grouped by attempt, or why there are none.
+    pub(in crate::leader) fn free_slots(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        load: &Load,
+    ) -> Result<Vec<Vec<Place>>, Skip> {
+        let spec = &*sweep.spec;
+        if let Some(name) = self.awaited_worker(cluster, spec) {
+            return Err(Skip::Away { name });
+        }
+        let load = &*self.load_with_holds(cluster, sweep, load);
+        // The time of a sweep would count while its first trial waits behind that of another sweep.
+        let has_time_limit = spec.search.as_ref().is_some_and(|s| s.limit.time.is_some());
+        let may_queue = self.may_queue(sweep) && !(has_time_limit && sweep.running().is_empty());
+        let (save_ms, lacks_time) = (OnceCell::new(), Cell::new(false));
+        let has_time = |worker: WorkerId| {
+            let save_ms = || *save_ms.get_or_init(|| time_to_save(sweep));
+            let has_time = self.job_time(worker).is_none_or(|t| t.is_enough(save_ms()));
+            lacks_time.set(lacks_time.get() || !has_time);
+            has_time
+        };
+        let reachable = |w: &WorkerState| self.is_reachable(w.id());
+        let usable = |w: &WorkerState| reachable(w) && has_time(w.id());
+        decide_starts(cluster, self.abilities(), spec, load, may_queue, usable).map_err(|skip| {
+            let would_start = || {
+                decide_starts(cluster, self.abilities(), spec, load, may_queue, reachable).is_ok()
+            };
+            match lacks_time.get() && would_start() {
+                true => Skip::TooLittleTime,
+                false => skip,
+            }
+        })
+    }
+
+    /// The name of a worker that is away, if the others cannot run a spec, or only on GPUs of several models.
+    fn awaited_worker(&self, cluster: &Cluster, spec: &Spec) -> Option<String> {
+        let fits =
+            |info: &&WorkerInfo| check_fit(spec, &info.labels, info.memory, &info.slots).is_ok();
+        let away = self.away_workers(cluster).find(fits)?;
+        let here = || cluster.workers().map(|worker| &worker.info);
+        // Without any worker, there is a plainer reason.
+        let is_needed = here().next().is_some() && !here().any(|info| fits(&info));
+        let avoids_mix = || {
+            has_several_gpus(spec)
+                && must_mix_models(spec, here().map(parts))
+                && !must_mix_models(spec, here().chain(self.away_workers(cluster)).map(parts))
+        };
+        (is_needed || avoids_mix()).then(|| away.name.clone())
+    }
+}
+
+/// Earlier coordinators of a group can read the command, unless the slots of a member are not adjacent.
+pub(in crate::leader) fn start_command(id: AttemptId, places: Vec<Place>, time: Time) -> Command {
+    let at = time.wall;
+    if !places.iter().all(Place::is_adjacent) {
+        return Command::StartScattered { id, places, at };
+    }
+    let slots: Vec<SlotId> = places.iter().map(Place::first).collect();
+    match slots[..] {
+        [slot] => Command::StartAttempt { id, slot, at },
+        _ => Command::StartGroup { id, slots, at },
+    }
+}
+
+/// Takes the slots for one attempt. Prefers, in this order:
+///
+/// 1. empty slots,
+/// 2. workers on which the trial has not failed repeatedly since its last success,
+/// 3. for a server, workers with fewer servers of its deployment,
+/// 4. workers in the numerics class in which the trial ran before,
+/// 5. workers on which the trial has not failed at all since its last success,
+/// 6. the order of `free`, which begins with the fullest machine.
+///
+/// - `free`: groups of free slots, each enough for one attempt.
+/// - `history`: the earlier attempts of the trial.
+pub(in crate::leader) fn take_slots(
+    cluster: &Cluster,
+    spec: &Spec,
+    load: &Load,
+    free: &mut IntoIter<Vec<Place>>,
+    (history, crowding): (&[AttemptRecord], &Crowding),
+) -> Option<Vec<Place>> {
+    if history.is_empty() && crowding.is_empty() {
+        return free.next();
+    }
+    let failed = history.iter().rev().take_while(|a| a.failed_or_lost());
+    let failed_on: Vec<&str> = failed.map(|a| a.worker.as_str()).collect();
+    let mut rest: Vec<Vec<Place>> = free.collect();
+    let rank = |places: &Vec<Place>| {
+        let first = places.first()?.first();
+        let worker = &cluster.worker(first.worker)?.info;
+        let failures = failed_on.iter().filter(|on| **on == worker.name).count();
+        let class = numerics_class(worker, spec, first.slot);
+        let is_other = |last: &AttemptRecord| !numerics::is_same(&class, &last.numerics);
+        let is_other_class = history.last().is_some_and(is_other);
+        let servers = crowding.get(&first.worker).copied().unwrap_or(0);
+        let repeated = failures.saturating_sub(1);
+        Some((
+            !load.is_idle(places),
+            repeated,
+            servers,
+            is_other_class,
+            failures,
+        ))
+    };
+    let index = (0..rest.len()).min_by_key(|index| rank(&rest[*index]))?;
+    let taken = rest.remove(index);
+    *free = rest.into_iter();
+    Some(taken)
+}

@@ -1,0 +1,132 @@
+//! What users have and had: their recent use, whether their trials are short, and their limit of GPUs. A new leader knows no past.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::fair_share::{Account, size};
+use crate::cluster::{AttemptRecord, Cluster, Sweep};
+use crate::id::{Now, TrialId};
+use crate::leader::Leader;
+use crate::placement::gpu_share;
+
+/// The half-life of recent use, in lengths of a short job: by default a week.
+const HALF_LIFE: f64 = 336.0;
+/// A whole GPU in the unit of [`gpu_share`].
+const GPU: u64 = 100;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Use {
+    held: u64,
+    /// Of `held`, up to the time `at`.
+    average: f64,
+    at: Now,
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::leader) struct Usage {
+    short_ms: u64,
+    now: Now,
+    uses: BTreeMap<Account, Use>,
+    /// The users and sizes whose last trial was short.
+    short: BTreeSet<(Account, u64)>,
+}
+
+impl Usage {
+    pub(in crate::leader) fn new(short_ms: u64) -> Usage {
+        Usage {
+            short_ms,
+            now: Now::default(),
+            uses: BTreeMap::new(),
+            short: BTreeSet::new(),
+        }
+    }
+
+    pub(in crate::leader) fn set_time(&mut self, now: Now) {
+        self.now = now;
+    }
+
+    pub(in crate::leader) fn take(&mut self, account: &Account, size: u64) {
+        let mut current = self.current(account);
+        current.held += size;
+        self.uses.insert(account.clone(), current);
+    }
+
+    pub(in crate::leader) fn give_back(&mut self, account: &Account, size: u64) {
+        let mut current = self.current(account);
+        current.held = current.held.saturating_sub(size);
+        self.uses.insert(account.clone(), current);
+    }
+
+    /// Only for comparisons. The bits of positive floats have their order.
+    pub(in crate::leader) fn recent_use(&self, account: &Account) -> u64 {
+        self.current(account).average.to_bits()
+    }
+
+    fn current(&self, account: &Account) -> Use {
+        let last = self.uses.get(account).copied().unwrap_or_default();
+        let half_lives = self.now.since(last.at) as f64 / (HALF_LIFE * self.short_ms as f64);
+        let kept = (-half_lives).exp2();
+        Use {
+            held: last.held,
+            average: last.average * kept + last.held as f64 * (1.0 - kept),
+            at: self.now,
+        }
+    }
+
+    /// Notes for how long a trial has run that has just ended.
+    pub(in crate::leader) fn record_end(&mut self, cluster: &Cluster, id: TrialId) -> Option<()> {
+        let sweep = cluster.sweep(id.sweep).filter(|s| !s.spec.is_external())?;
+        let lasted = |record: &AttemptRecord| {
+            Some(record.ended.as_ref()?.0.0.saturating_sub(record.started.0))
+        };
+        let history = sweep.live_trial(id.number)?.history.iter();
+        match history.filter_map(lasted).reduce(u64::saturating_add)? < self.short_ms {
+            true => self.short.insert(kind_of(sweep)),
+            false => self.short.remove(&kind_of(sweep)),
+        };
+        Some(())
+    }
+
+    /// Whether the last trial of this sweep's user with the same size was short.
+    pub(in crate::leader) fn seems_short(&self, sweep: &Sweep) -> bool {
+        self.short.contains(&kind_of(sweep))
+    }
+}
+
+fn kind_of(sweep: &Sweep) -> (Account, u64) {
+    let members = usize::from(sweep.spec.resources.workers);
+    (Account::of(sweep), size(&sweep.spec, members))
+}
+
+impl Leader {
+    /// Whether the limit of GPUs of a sweep's owner is enough for one of its trials. It may have been lowered since the submission.
+    pub(in crate::leader) fn is_within_limit(&self, sweep: &Sweep) -> bool {
+        let members = u64::from(sweep.spec.resources.min_workers());
+        let needed = u64::from(gpu_share(&sweep.spec)) * members;
+        let limit = self.gpu_limit(sweep.owner());
+        limit.is_none_or(|limit| needed <= u64::from(limit) * GPU)
+    }
+
+    /// How many more members of this sweep's trials the limit of GPUs of its owner allows; `usize::MAX` if there is none.
+    ///
+    /// - `promised`: hundredths of GPUs that the owner gets besides those of running and proposed attempts.
+    pub(in crate::leader) fn members_allowed(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        promised: u64,
+    ) -> usize {
+        let each = u64::from(gpu_share(&sweep.spec));
+        let Some(limit) = self.gpu_limit(sweep.owner()).filter(|_| each > 0) else {
+            return usize::MAX;
+        };
+        let running = cluster.workers().flat_map(|worker| worker.attempts());
+        let starting = self.pending.values().flat_map(|pending| &pending.starts);
+        let trials = running.map(|(_, id)| id.trial);
+        let trials = trials.chain(starting.map(|(trial, _)| *trial));
+        let sweeps = trials.filter_map(|trial| cluster.sweep(trial.sweep));
+        let own = sweeps.filter(|other| other.owner == sweep.owner);
+        let held: u64 = own.map(|other| u64::from(gpu_share(&other.spec))).sum();
+        let left = (u64::from(limit) * GPU).saturating_sub(held.saturating_add(promised));
+        usize::try_from(left / each).unwrap_or(usize::MAX)
+    }
+}

@@ -1,0 +1,159 @@
+//! The events of a worker that the leader has not acknowledged.
+//!
+//! A program may report a million evaluations at once. So only a window of them is under way, and nothing that happens for each event
+//! looks at all of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::id::Now;
+use crate::order::WorkerEvent;
+
+/// Maximum number of evaluations under way. Each gets an acknowledgement, and the coordinator's queue for a worker has 1,024 places.
+const WINDOW: usize = 512;
+
+pub(super) type Numbered = (u64, WorkerEvent);
+
+#[derive(Clone, Debug)]
+pub(super) struct Outbox {
+    /// By sequence number.
+    events: BTreeMap<u64, WorkerEvent>,
+    /// The numbers of the events that are no evaluations.
+    others: BTreeSet<u64>,
+    /// When each event in the window was last sent, and how many of these events are evaluations.
+    sent: BTreeMap<u64, Now>,
+    sent_evaluations: usize,
+    /// The events from this number on wait for a place in the window.
+    first_waiting: u64,
+    pub next_sequence: u64,
+}
+
+impl Outbox {
+    pub fn new(events: Vec<Numbered>, next_sequence: u64) -> Outbox {
+        let others = events.iter().filter(|(_, event)| !is_evaluation(event));
+        Outbox {
+            others: others.map(|(sequence, _)| *sequence).collect(),
+            events: events.into_iter().collect(),
+            sent: BTreeMap::new(),
+            sent_evaluations: 0,
+            first_waiting: 0,
+            next_sequence,
+        }
+    }
+
+    pub fn events(&self) -> &BTreeMap<u64, WorkerEvent> {
+        &self.events
+    }
+
+    /// The events that are no evaluations.
+    pub fn others(&self) -> impl Iterator<Item = &WorkerEvent> {
+        self.others.iter().map(|sequence| &self.events[sequence])
+    }
+
+    /// Lets `change` replace events that are no evaluations by other such events.
+    pub fn change_others(&mut self, mut change: impl FnMut(&mut WorkerEvent)) {
+        for sequence in &self.others {
+            self.events.entry(*sequence).and_modify(&mut change);
+        }
+    }
+
+    pub fn add(&mut self, event: WorkerEvent) {
+        self.others
+            .extend((!is_evaluation(&event)).then_some(self.next_sequence));
+        self.events.insert(self.next_sequence, event);
+        self.next_sequence += 1;
+    }
+
+    pub fn acknowledge(&mut self, sequence: u64) {
+        self.events.remove(&sequence);
+        let (was_sent, is_other) = (
+            self.sent.remove(&sequence).is_some(),
+            self.others.remove(&sequence),
+        );
+        self.sent_evaluations -= usize::from(was_sent && !is_other);
+    }
+
+    /// Takes waiting events into the window, and returns them. Other events do not count for the window, because the leader may postpone
+    /// them for a long time.
+    pub fn release(&mut self, now: Now) -> Vec<Numbered> {
+        let mut released = Vec::new();
+        for (sequence, event) in self.events.range(self.first_waiting..) {
+            if self.sent_evaluations == WINDOW {
+                break;
+            }
+            self.sent_evaluations += usize::from(is_evaluation(event));
+            self.sent.insert(*sequence, now);
+            self.first_waiting = sequence + 1;
+            released.push((*sequence, event.clone()));
+        }
+        released
+    }
+
+    /// The events in the window that were sent at least `age_ms` ago, and those that get a place now.
+    pub fn due(&mut self, now: Now, age_ms: u64) -> Vec<Numbered> {
+        let mut due = Vec::new();
+        for (sequence, sent) in self
+            .sent
+            .iter_mut()
+            .filter(|(_, sent)| now.since(**sent) >= age_ms)
+        {
+            *sent = now;
+            due.push((*sequence, self.events[sequence].clone()));
+        }
+        due.extend(self.release(now));
+        due
+    }
+}
+
+fn is_evaluation(event: &WorkerEvent) -> bool {
+    matches!(
+        event,
+        WorkerEvent::Observed { .. } | WorkerEvent::Measured { .. } | WorkerEvent::Replaced { .. }
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{Attempt, AttemptId, SweepId, TrialId};
+
+    #[test]
+    fn a_burst_leaves_in_order_and_a_window_at_a_time_beside_a_postponed_event() {
+        let trial = TrialId {
+            sweep: SweepId(0),
+            number: 0,
+        };
+        let id = AttemptId {
+            trial,
+            attempt: Attempt(1),
+        };
+        let mut outbox = Outbox::new(
+            vec![(
+                1,
+                WorkerEvent::Kept {
+                    id,
+                    files: Vec::new(),
+                },
+            )],
+            2,
+        );
+        for step in 0..2_000 {
+            outbox.add(WorkerEvent::Observed {
+                id,
+                step,
+                epoch: 0,
+                value: 1.0,
+            });
+        }
+        let mut sent = outbox.release(Now(0));
+        assert_eq!(sent.len(), 1 + WINDOW);
+        assert_eq!(outbox.due(Now(9), 9), sent);
+        for sequence in 2..2_002 {
+            outbox.acknowledge(sequence);
+            outbox.acknowledge(sequence);
+            sent.extend(outbox.release(Now(9)));
+            assert!(sent.len() <= sequence as usize + WINDOW);
+        }
+        assert!(sent.iter().map(|(sequence, _)| *sequence).eq(1..2_002));
+        assert_eq!(outbox.due(Now(18), 9), sent[..1]);
+    }
+}

@@ -1,0 +1,57 @@
+//! Finds the secrets of a program in texts. The executor hides them in the log, and the agent in stacks and kept files.
+
+use std::collections::BTreeMap;
+
+use crate::variables::worker_variables;
+
+/// Replaces a secret.
+const REDACTED: &str = "***";
+/// Shorter secrets are not hidden, because ordinary words might match.
+const SECRET_BYTES_MIN: usize = 4;
+
+/// The texts that must not be shown. `names`: `secrets` in the spec.
+pub fn secrets_of(names: &[String]) -> Vec<String> {
+    secret_lines(names, &worker_variables())
+}
+
+/// The lines of all secrets of a program. The log is searched line by line, and many secrets end with a line break.
+fn secret_lines(names: &[String], worker: &BTreeMap<String, String>) -> Vec<String> {
+    let secrets = names.iter().filter_map(|name| worker.get(name));
+    let lines = secrets.flat_map(|secret| secret.lines());
+    lines.map(|line| line.trim().to_owned()).collect()
+}
+
+pub fn has_secret(text: &str, secrets: &[String]) -> bool {
+    let mut secrets = secrets.iter();
+    secrets.any(|secret| secret.len() >= SECRET_BYTES_MIN && text.contains(secret.as_str()))
+}
+
+/// Replaces secrets in a text.
+pub fn redact(line: &str, secrets: &[String]) -> String {
+    let mut text = line.to_owned();
+    for secret in secrets.iter().filter(|s| s.len() >= SECRET_BYTES_MIN) {
+        if text.contains(secret.as_str()) {
+            text = text.replace(secret.as_str(), REDACTED);
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_line_of_a_secret_is_secret() {
+        let value = "-----BEGIN KEY-----\nabcd1234\n".to_owned();
+        let worker = BTreeMap::from([("KEY".to_owned(), value)]);
+        let expected = ["-----BEGIN KEY-----", "abcd1234"];
+        assert_eq!(secret_lines(&["KEY".to_owned()], &worker), expected);
+    }
+
+    #[test]
+    fn secrets_are_redacted() {
+        let secrets = ["hunter2".to_owned(), "a".to_owned()];
+        assert_eq!(redact("token=hunter2 a\n", &secrets), "token=*** a\n");
+    }
+}

@@ -1,0 +1,284 @@
+//! The environment variables of a program: some of the worker's, those in the spec, and secrets that the spec names.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+
+use bonfire_domain::spec::Program;
+
+use crate::python::python_dir;
+
+/// Environment variable with the path of the metrics file. All processes of a program have it, so they can be found by it.
+pub const METRICS: &str = "BONFIRE_METRICS";
+/// Variables of the worker that all programs inherit. Others may contain secrets.
+const INHERITED: [&str; 4] = ["USER", "LOGNAME", "TZ", "TERM"];
+/// Prefixes of those that describe the machine's network, which containers share: for NCCL, libfabric, UCX and Gloo.
+const OF_NETWORK: [&str; 4] = ["NCCL_", "FI_", "UCX_", "GLOO_SOCKET_IFNAME"];
+/// Lists to which bonfire may add an entry.
+const LISTS: [&str; 3] = ["PATH", "PYTHONPATH", "no_proxy"];
+/// These describe what is installed on the machine, so programs in a container do not inherit them.
+const OF_MACHINE: [&str; 14] = [
+    "PATH",
+    "HOME",
+    "SHELL",
+    "LANG",
+    "TMPDIR",
+    "LD_LIBRARY_PATH",
+    "PYTHONPATH",
+    "VIRTUAL_ENV",
+    "CONDA_PREFIX",
+    "REQUESTS_CA_BUNDLE",
+    "HF_HOME",
+    "HF_HUB_CACHE",
+    "HF_ENDPOINT",
+    "TORCH_HOME",
+];
+/// Prefixes of further such variables.
+const PREFIXES_OF_MACHINE: [&str; 8] = [
+    "LC_",
+    "CUDA_",
+    "NVIDIA_",
+    "ROCR_",
+    "SSL_CERT_",
+    "PIP_",
+    "UV_",
+    "XDG_",
+];
+/// All programs inherit these, too, in lower or upper case.
+const PROXIES: [&str; 3] = ["http_proxy", "https_proxy", "no_proxy"];
+/// These set the number of threads or processes of libraries. MKL, OpenBLAS and numexpr follow the first one.
+const THREADS: [&str; 5] = [
+    "OMP_NUM_THREADS",
+    "LOKY_MAX_CPU_COUNT",
+    "PYTHON_CPU_COUNT",
+    "RAYON_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+];
+
+/// Prefixes of the inherited variables that decide what `setup` installs or downloads. Others, such as `TERM`, differ between shells.
+const OF_SETUP: [&str; 10] = [
+    "PATH",
+    "HOME",
+    "PYTHONPATH",
+    "LD_LIBRARY_PATH",
+    "VIRTUAL_ENV",
+    "CONDA_",
+    "PIP_",
+    "UV_",
+    "HF_",
+    "TORCH_HOME",
+];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Variables(pub BTreeMap<String, String>);
+
+/// The environment variables of this process.
+pub fn worker_variables() -> BTreeMap<String, String> {
+    let variables = std::env::vars_os();
+    let texts = variables
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    texts.collect()
+}
+
+pub fn is_of_network(name: &str) -> bool {
+    OF_NETWORK.iter().any(|prefix| name.starts_with(prefix))
+}
+
+fn is_named(program: &Program, name: &String) -> bool {
+    program.env.contains_key(name)
+        || program.env_names.contains(name)
+        || program.secrets.contains(name)
+}
+
+impl Variables {
+    /// The variables for a program.
+    ///
+    /// - `worker`: the environment variables of the worker; `threads`: number of threads for the program.
+    ///
+    /// # Errors
+    /// The name of a secret or other variable that the worker does not have.
+    pub fn new(
+        program: &Program,
+        worker: &BTreeMap<String, String>,
+        threads: usize,
+    ) -> Result<Variables, String> {
+        let is_inherited = |name: &str| {
+            let is_of_machine = OF_MACHINE.contains(&name)
+                || PREFIXES_OF_MACHINE.iter().any(|p| name.starts_with(p));
+            INHERITED.contains(&name)
+                || is_of_network(name)
+                || (is_of_machine && program.image.is_none())
+                || PROXIES.contains(&name.to_ascii_lowercase().as_str())
+        };
+        let inherited = worker.iter().filter(|(name, _)| is_inherited(name));
+        let mut all: BTreeMap<String, String> = inherited
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
+        all.extend(THREADS.map(|name| (name.to_owned(), threads.to_string())));
+        // Otherwise Python buffers its output.
+        all.insert("PYTHONUNBUFFERED".to_owned(), "1".to_owned());
+        all.extend(program.env.clone());
+        // Only the command line adds the values of these.
+        let without_value = program
+            .env_names
+            .iter()
+            .filter(|name| !program.env.contains_key(*name));
+        for name in program.secrets.iter().chain(without_value) {
+            let value = worker.get(name).ok_or(name)?;
+            all.insert(name.clone(), value.clone());
+        }
+        Ok(Variables(all))
+    }
+
+    /// The variables on which the result of `setup` may depend.
+    pub fn affecting_setup(&self, program: &Program) -> Variables {
+        let mut variables = self.clone();
+        variables.0.retain(|name, _| {
+            is_named(program, name) || OF_SETUP.iter().any(|prefix| name.starts_with(prefix))
+        });
+        variables
+    }
+
+    /// Those that the spec names.
+    pub fn named(&self, program: &Program) -> Variables {
+        let mut variables = self.clone();
+        variables.0.retain(|name, _| is_named(program, name));
+        variables
+    }
+
+    /// Sets a variable, unless the spec has it, or the worker's operator has chosen it for the network.
+    pub fn set_default(&mut self, program: &Program, name: &str, value: String) {
+        let name = name.to_owned();
+        let is_chosen = is_of_network(&name) && self.0.get(&name).is_some_and(|it| !it.is_empty());
+        if !is_chosen && !is_named(program, &name) {
+            self.0.insert(name, value);
+        }
+    }
+
+    /// A warning if some of the variables `named` have other values here. It shows no values, since they may be secrets.
+    pub fn overwritten(&self, named: &Variables) -> Option<String> {
+        let is_kept = |name: &str, wanted: &str| {
+            let value = self.0.get(name);
+            value.is_some_and(|value| {
+                value == wanted || (LISTS.contains(&name) && value.contains(wanted))
+            })
+        };
+        let lost = named.0.iter().filter(|(name, value)| !is_kept(name, value));
+        let names: Vec<&str> = lost.map(|(name, _)| name.as_str()).collect();
+        let advice = match names.iter().any(|name| name.ends_with("_VISIBLE_DEVICES")) {
+            true => {
+                "; resources.gpu asks for GPUs, and resources.gpu_numbers: true for their numbers instead of UUIDs"
+            }
+            false => "",
+        };
+        (!names.is_empty()).then(|| {
+            format!("the program does not get the spec's value of {}, which bonfire sets itself: remove it from the spec{advice}", names.join(", "))
+        })
+    }
+
+    /// Lets the program connect to this machine although it uses a proxy for other addresses.
+    pub fn exclude_from_proxy(&mut self) {
+        let value = |name: &str| self.0.get(name).filter(|value| !value.is_empty());
+        let excluded = value("no_proxy").or_else(|| value("NO_PROXY"));
+        let excluded = match excluded.map(String::as_str) {
+            Some("*") => return,
+            Some(others) => format!("{others},127.0.0.1"),
+            None => "127.0.0.1".to_owned(),
+        };
+        self.0.insert("no_proxy".to_owned(), excluded);
+    }
+
+    /// Lets the program import the module `bonfire`. A module of the program with the same name takes precedence.
+    pub fn add_import_path(&mut self, worker_dir: &Path) {
+        let added = python_dir(worker_dir).display().to_string();
+        let path = match self.0.get("PYTHONPATH") {
+            Some(before) if !before.is_empty() => format!("{before}:{added}"),
+            _ => added,
+        };
+        self.0.insert("PYTHONPATH".to_owned(), path);
+    }
+
+    /// A command with only these variables.
+    pub fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        command.env_clear().envs(&self.0);
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proxies_are_not_used_for_this_machine() {
+        for (name, before, expected) in [
+            ("no_proxy", "", "127.0.0.1"),
+            ("NO_PROXY", "a.org", "a.org,127.0.0.1"),
+            ("no_proxy", "*", "*"),
+        ] {
+            let pair = (name.to_owned(), before.to_owned());
+            let mut variables = Variables(BTreeMap::from([pair]));
+            variables.exclude_from_proxy();
+            assert_eq!(variables.0["no_proxy"], expected);
+        }
+    }
+
+    #[test]
+    fn a_value_of_the_spec_stays_or_is_warned_of() {
+        for (name, wanted, given, warns) in [
+            ("MODE", "fast", "fast", false),
+            ("PYTHONPATH", "src", "src:/worker/python", false),
+            ("CUDA_VISIBLE_DEVICES", "0", "GPU-0a", true),
+            ("BONFIRE_DATA", "/hunter2", "/spool/data", true),
+        ] {
+            let with = |value: &str| Variables([(name.to_owned(), value.to_owned())].into());
+            let warning = with(given).overwritten(&with(wanted));
+            assert_eq!(warning.is_some(), warns, "{name}");
+            assert!(warning.is_none_or(|text| text.contains(name) && !text.contains(wanted)));
+        }
+    }
+
+    #[test]
+    fn programs_inherit_only_known_variables_and_named_secrets() {
+        let pairs = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
+            let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+            pairs.iter().map(owned).collect()
+        };
+        let worker = pairs(&[
+            ("PATH", "/bin"),
+            ("AWS_SECRET", "x"),
+            ("HF_TOKEN", "t"),
+            ("LC_ALL", "C"),
+            ("HTTPS_PROXY", "p"),
+        ]);
+        let mut program = Program {
+            env: pairs(&[("A", "1")]),
+            secrets: vec!["HF_TOKEN".to_owned()],
+            ..Program::default()
+        };
+        let found = Variables::new(&program, &worker, 2);
+        let expected = pairs(&[
+            ("PATH", "/bin"),
+            ("HF_TOKEN", "t"),
+            ("LC_ALL", "C"),
+            ("HTTPS_PROXY", "p"),
+            ("A", "1"),
+            ("OMP_NUM_THREADS", "2"),
+            ("LOKY_MAX_CPU_COUNT", "2"),
+            ("PYTHON_CPU_COUNT", "2"),
+            ("RAYON_NUM_THREADS", "2"),
+            ("POLARS_MAX_THREADS", "2"),
+            ("PYTHONUNBUFFERED", "1"),
+        ]);
+        assert_eq!(found, Ok(Variables(expected)));
+        program.image = Some("train:1".to_owned());
+        program.env_names = vec!["A".to_owned(), "LC_ALL".to_owned()];
+        let found = Variables::new(&program, &worker, 2).unwrap().0;
+        let has = ["PATH", "LC_ALL", "HTTPS_PROXY"].map(|name| found.contains_key(name));
+        assert_eq!((has, &*found["A"]), ([false, true, true], "1"));
+        program.secrets.push("WANDB_KEY".to_owned());
+        let missing = Variables::new(&program, &worker, 2);
+        assert_eq!(missing, Err("WANDB_KEY".to_owned()));
+    }
+}

@@ -1,0 +1,1 @@
+"""`bonfire.Dataset` and `bonfire.DataLoader`. They run in a trial, and in the processes of its loaders."""

@@ -1,0 +1,1 @@
+"""What a script calls in its trial: parameters, metrics, checkpoints and stops."""

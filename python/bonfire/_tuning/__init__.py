@@ -1,0 +1,1 @@
+"""`bonfire.tune`. Runs in the user's script."""

@@ -1,0 +1,275 @@
+"""Follows the README and the guides. pages.py says how; searches get fewer trials than on the pages."""
+
+import csv
+import json
+import re
+import shutil
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+from pages import BLOCK, match_output, reading
+from support import needs
+from support.paths import ROOT
+from support.waiting import wait_until
+
+GUIDES = ROOT / "docs/guides"
+
+
+@pytest.fixture
+def reader(tmp_path):
+    with reading(tmp_path, Path(sys.executable).parent) as reader:
+        yield reader
+
+
+@pytest.fixture
+def with_pytorch(tmp_path):
+    with reading(tmp_path, needs.torch_python().parent) as reader:
+        yield reader
+
+
+def document(reader, command, machine=""):
+    return json.loads(reader.run(f"bonfire {command} -o json --quiet", machine))
+
+
+def stop(process, how=signal.SIGINT):
+    process.send_signal(how)
+    return process.wait(120)
+
+
+def holding(file, condition=""):
+    """A line for the loop of a script. It waits after the third epoch, as long as this file exists."""
+    exists = f"__import__('os').path.exists({str(file)!r})"
+    return f"    while epoch == 3 and {exists}{condition}: __import__('time').sleep(0.05)\n"
+
+
+def saved_epochs(reader, sweep):
+    """The latest epoch of each trial that has a checkpoint."""
+    saved = sorted(document(reader, f"checkpoint list {sweep}"), key=lambda checkpoint: checkpoint["epoch"])
+    return {checkpoint["trial"]: checkpoint["epoch"] for checkpoint in saved}
+
+
+def submitted(process):
+    def name():
+        return re.search(r"(\S+) is submitted", process.log.read_text())
+
+    return wait_until(name, process=process, details=process.log.read_text)[1]
+
+
+def test_the_readme_tunes_a_script_here_and_on_a_fleet_that_loses_a_worker(with_pytorch, tmp_path):
+    reader, hold = with_pytorch, tmp_path / "hold"
+    last_line = 'val_loss {loss:.6f}")\n'
+    changes = {last_line: last_line + holding(hold), "trials: 6 }": "trials: 1 }"}
+    reader.open(
+        "README.md", changes | {"--coordinator first:7400\nworker": "--coordinator first:7400 --slots 1\nworker"}
+    )
+    reader.follow(until="bonfire coordinator")
+    [undisturbed] = document(reader, "trial list last")
+
+    shutil.copy(reader.path("train.py"), reader.path(machine="first"))
+    reader.path("tune.yaml", "first").write_text(reader.path("tune.yaml").read_text().replace("trials: 1", "trials: 2"))
+    reader.home = "first"
+    reader.follow(until="bonfire run")
+    wait_until(lambda: len(document(reader, "fleet list")) == 2)
+    hold.touch()
+    run = reader.begin()
+    sweep = submitted(run)
+    wait_until(lambda: len(saved_epochs(reader, sweep)) == 2, process=run, details=run.log.read_text)
+    stop(reader.servers["third"], signal.SIGKILL)
+    hold.unlink()
+    reader.finish(run)
+    reader.follow(until="search.py")
+
+    trials = [document(reader, f"trial show {sweep}/{number}") for number in range(2)]
+    [(lost, continued)] = [trial["attempt_history"] for trial in trials if trial["attempts"] > 1]
+    assert lost["worker"].startswith("third") and continued["worker"].startswith("second")
+    assert continued["from_step"] > 0
+    assert trials[0]["value"] == undisturbed["value"]
+    assert reader.path("best.pt").stat().st_size > 1000
+
+
+def test_the_readme_tunes_a_function(reader):
+    reader.open("README.md")
+    reader.steps = reader.steps[-2:]
+    assert abs(float(re.search(r"'x': ([\d.]+)", reader.follow())[1]) - 2) < 0.2
+
+
+def test_a_pytorch_script_is_paused_and_continued(with_pytorch, tmp_path):
+    reader, hold = with_pytorch, tmp_path / "hold"
+    shutil.copytree(ROOT / "examples/pytorch", reader.path(), dirs_exist_ok=True)
+    script, check = reader.path("train.py"), "    if bonfire.should_stop():\n"
+    script.write_text(script.read_text().replace(check, holding(hold, " and not bonfire.should_stop()") + check))
+    reader.open(
+        "docs/guides/pytorch.md",
+        {"run tune.yaml --set search.limit.trials=9": "run tune.yaml --set search.limit.trials=1"},
+    )
+    reader.follow(until="bonfire run")
+    hold.touch()
+    run = reader.begin()
+    sweep = submitted(run)
+    wait_until(lambda: saved_epochs(reader, sweep) == {f"{sweep}/0": 3}, process=run, details=run.log.read_text)
+    run.send_signal(signal.SIGINT)
+    assert "--resume" in reader.finish(run, code=1)
+    hold.unlink()
+    reader.follow()
+    trial = document(reader, "trial show best")
+    assert ([attempt["from_step"] for attempt in trial["attempt_history"]], trial["epochs"]) == ([0, 3], 27)
+
+
+def test_two_processes_train_on_streamed_photographs(with_pytorch):
+    reader = with_pytorch
+    shutil.copytree(ROOT / "examples/large-dataset", reader.path(), dirs_exist_ok=True)
+    reader.open("docs/guides/multi-gpu.md")
+    reader.follow()
+    # Guessing gives a third.
+    assert document(reader, "trial show best")["value"] > 0.8
+    assert document(reader, "sweep show last").get("warnings", []) == []
+
+
+def test_the_notebook_loads_its_best_model(reader):
+    reader.open("docs/guides/notebook.md", {"trials=24": "trials=3"})
+    cells = [block["text"] for block in reader.blocks if block["language"] == "python"]
+    check = "assert model.score(x_valid, y_valid) == sweep.best['value'] and len(trials) == 3 and len(curves) > 9"
+    reader.path("cells.py").write_text("\n".join([*cells, check]))
+    printed = reader.run("python3 cells.py")
+    shown = [
+        line.strip() for block in reader.blocks if block["language"] == "text" for line in block["text"].splitlines()
+    ]
+    assert match_output(shown, printed) is not None, printed
+
+
+def customers(numbers):
+    """Most of those who have not logged in for 55 days leave, and get a refund."""
+    for i in numbers:
+        logins, days = i * 11 % 31, i * 37 % 59
+        refund, label = (5 + i % 20, "yes") if days >= 55 and i % 5 else (0, "no")
+        date, plan = f"2025-{1 + i // 125:02}-{1 + i % 125 // 5:02}", ["basic", "plus", "pro"][i % 3]
+        yield f"C{10_000 + i},{date},{plan},{logins},{days},{refund},{label}"
+
+
+def test_a_table_with_a_leak_leads_to_predictions_and_to_a_deployment(reader):
+    reader.open("docs/guides/table.md")
+    header, new = reader.block("csv").splitlines()[0], list(customers(range(1000, 1300)))
+    reader.path("customers.csv").write_text("\n".join([header, *customers(range(1000))]))
+    # Neither the refund nor the label is known yet.
+    reader.path("new.csv").write_text("\n".join(row.rsplit(",", 2)[0] for row in [header, *new]))
+    reader.follow(until="validate")
+    spec = reader.path("customers.yaml")
+    edited = re.sub(r"(?s)\ndata:\n.*\ntask:", f"\n{reader.block('yaml')}task:", spec.read_text())
+    spec.write_text(edited.replace("trials: 40", "trials: 4"))
+    assert 'baseline: always predicting "no" has valid.average_precision 0.0' in reader.follow(until="explain")
+    explained = reader.follow(until="refit")
+    assert explained.index("days_since_login") < min(explained.index("plan"), explained.index("logins"))
+    reader.follow()
+
+    predicted = list(csv.DictReader(reader.path("predicted.csv").read_text().splitlines()))
+    assert [row["customer_id"] for row in predicted] == [row.split(",")[0] for row in new]
+    left = {row.split(",")[0] for row in new if row.endswith("yes")}
+    named = {row["customer_id"] for row in predicted if row["prediction"] == "yes"}
+    assert 2 * len(left & named) / (len(left) + len(named)) > 0.6
+
+    needs.program("curl")
+    reader.open("docs/guides/serve.md")
+    reader.follow()
+    assert re.search(r"^ +2 +production ", reader.run("bonfire model show churn"), re.M)
+
+
+def test_a_fleet_for_a_team_is_backed_up_and_restarted(reader, tmp_path):
+    def both_are_ready():
+        return [worker["state"] for worker in document(reader, "fleet list")] == ["ready"] * 2
+
+    def values(sweep):
+        return {trial["parameters"]["x"]: trial["value"] for trial in sweep["trials"] if trial["value"] is not None}
+
+    changes = {"submit digits.yaml": "submit digits.yaml --set search.limit.trials=6", " --name": " --slots 1 --name"}
+    reader.open("docs/guides/team.md", changes)
+    reader.follow(until="fleet list")
+    wait_until(lambda: len(document(reader, "fleet list")) == 2)
+    reader.follow()
+    digits = document(reader, "sweep show last")
+    starts = [document(reader, f"trial show last/{number}")["attempt_history"][0] for number in range(2)]
+    assert {start["worker"] for start in starts} == {"second", "third"}
+    assert digits["best"]["value"] > 0.95
+
+    reader.open("docs/guides/backups.md", {" --name": " --slots 1 --name"})
+    coordinator = reader.servers["first"]
+    reader.follow(until="--listen")
+    assert (stop(reader.servers["first"]), stop(coordinator)) == (0, 0)
+    reader.follow(until="bonfire worker")
+    wait_until(both_are_ready)
+    assert stop(reader.servers["second"]) == 0
+    reader.follow()
+
+    # What the README says of Ctrl-C also holds on a fleet whose coordinator crashes meanwhile.
+    # Two trials end, two wait before their last epoch, and two have not begun.
+    # A printed epoch counts as soon as the next is printed, and else only after 5 s.
+    script = f"echo 1 $0; echo 2 $0; until [ $0 -le 2 ] || [ -e {tmp_path}/go ]; do sleep 0.1; done; echo 3 $0.5"
+    spec = {
+        "kind": "sweep",
+        "version": 1,
+        "name": "waits",
+        "command": ["sh", "-c", script, "{x}"],
+        "files": ["waits.yaml"],
+        "metrics": {"epoch": r"^(\d) ", "score": r"^\d (\S+)"},
+        "search": {
+            "objective": {"metric": "score", "goal": "maximize"},
+            "sampler": {"kind": "grid"},
+            "parameters": {"x": {"values": [1, 2, 3, 4, 5, 6]}},
+        },
+    }
+    reader.home = "first"
+    reader.path("waits.yaml").write_text(json.dumps(spec))
+    wait_until(both_are_ready)
+    run = reader.start("bonfire run waits.yaml")
+    sweep = submitted(run)
+    wait_until(lambda: len(values(document(reader, "sweep show last"))) == 4, process=run, details=run.log.read_text)
+    assert stop(run) == 1 and "--resume" in run.log.read_text()
+    paused = document(reader, "sweep show last")
+    assert (paused["state"], values(paused)) == ("paused", {1: 1.5, 2: 2.5, 3: 3, 4: 4})
+    stop(reader.servers["first"], signal.SIGKILL)
+    again = reader.start("bonfire coordinator --listen 0.0.0.0", "first")
+    wait_until(lambda: "join " in again.log.read_text(), process=again, details=again.log.read_text)
+    (tmp_path / "go").touch()
+    assert f"{sweep} completed" in reader.run("bonfire run waits.yaml --resume")
+    done = document(reader, "sweep show last")
+    assert (done["sweep"], done["state"], len(done["trials"])) == (paused["sweep"], "completed", 6)
+    assert values(done) == {x: x + 0.5 for x in range(1, 7)} and done["best"]["value"] == 6.5
+    ended = [trial for trial in paused["trials"] if trial["state"] == "completed"]
+    assert len(ended) == 2 and all(trial in done["trials"] for trial in ended)
+    assert {trial["worker"] for trial in done["trials"]} == {"second", "third"}
+    assert document(reader, f"sweep show {digits['sweep']}")["trials"] == digits["trials"]
+
+
+def test_a_sweep_is_submitted_with_curl_and_from_standard_input(reader):
+    needs.program("curl")
+    reader.open("docs/guides/automation.md")
+    result = json.loads(reader.follow().splitlines()[-1])
+    assert (result["kind"], result["document"]["best"]["parameters"]) == ("result", {"x": 2})
+
+
+@pytest.mark.parametrize(
+    ("page", "language", "file"),
+    [
+        ("pytorch.md", "python", "examples/pytorch/train.py"),
+        ("pytorch.md", "yaml", "examples/pytorch/tune.yaml"),
+        ("multi-gpu.md", "python", "examples/large-dataset/train.py"),
+        ("multi-gpu.md", "yaml", "examples/large-dataset/train.yaml"),
+        ("slurm.md", "toml", "configs/slurm/pool.toml"),
+    ],
+)
+def test_an_excerpt_has_lines_of_its_file_in_their_order(page, language, file):
+    [excerpt] = [
+        block["text"] for block in BLOCK.finditer((GUIDES / page).read_text()) if block["language"] == language
+    ]
+    lines = iter((ROOT / file).read_text().splitlines())
+    assert [line for line in excerpt.splitlines() if line.strip(" .") and line not in lines] == []
+
+
+def test_an_output_may_differ_only_in_what_varies():
+    shown = ["wave-k2f completed (all 6 trials ended): 6 trials, 43 s", "1  wave-k2f/5  0.25  completed  …"]
+    printed = "wave-0aa completed (all 2 trials ended): 2 trials, 1 m 03 s\n 2 wave-0aa/10 1e-05 pruned  relu\n"
+    assert match_output(shown, printed) == {"wave-k2f": "wave-0aa"}
+    assert match_output(shown, printed.replace("completed", "failed")) is None
+    assert match_output(shown, printed.replace("1e-05", "-")) is None

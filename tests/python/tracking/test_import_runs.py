@@ -1,0 +1,63 @@
+"""Runs that MLflow's client wrote to a folder, or to another server, are taken over whole."""
+
+import math
+import os
+import subprocess
+from pathlib import Path
+
+from support.paths import BONFIRE
+
+os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
+os.environ["MLFLOW_ALLOW_FILE_STORE"] = "true"
+
+from mlflow import MlflowClient
+
+from support.fleet import fleet
+
+LOSSES = [(0, 0.9), (1, math.nan), (2, 0.3)]
+
+
+def written(client, folder):
+    """A run with everything that is taken over; its id."""
+    experiment = client.create_experiment("old one")
+    run = client.create_run(experiment, run_name="first: #1").info.run_id
+    client.log_param(run, "net/kind", "cnn: 'a'")
+    client.set_tag(run, "note", "two\nlines")
+    for step, loss in LOSSES:
+        client.log_metric(run, "val/loss", loss, timestamp=1000 + step, step=step)
+    (folder / "plot.txt").write_text("a plot")
+    client.log_artifact(run, str(folder / "plot.txt"), "my plots")
+    client.set_terminated(run, "FAILED")
+    return run
+
+
+def check(client, run, folder):
+    found = client.get_run(run)
+    assert (found.info.run_name, found.info.status) == ("first: #1", "FAILED")
+    assert (found.data.params["net/kind"], found.data.tags["note"]) == ("cnn: 'a'", "two\nlines")
+    points = [(point.step, point.value) for point in client.get_metric_history(run, "val/loss")]
+    assert repr(points) == repr(LOSSES)
+    assert client.get_experiment(found.info.experiment_id).name == "old one"
+    folder.mkdir()
+    loaded = client.download_artifacts(run, "my plots/plot.txt", str(folder))
+    assert Path(loaded).read_text() == "a plot"
+
+
+def test_a_folder_and_a_server_are_taken_over(tmp_path, monkeypatch):
+    run = written(MlflowClient(f"file:{tmp_path / 'mlruns'}"), tmp_path)
+    with fleet(tmp_path / "first") as first, fleet(tmp_path / "second") as second:
+        monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", first.token)
+        for _ in range(2):  # the second time there is nothing new
+            first.run("import", "mlflow", str(tmp_path))
+        check(MlflowClient(first.url), run, tmp_path / "a")
+        second.run("import", "mlflow", first.url, "--experiment", "old one")
+        monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", second.token)
+        check(MlflowClient(second.url), run, tmp_path / "b")
+
+
+def test_what_cannot_be_read_is_named(tmp_path):
+    (tmp_path / "mlflow.db").touch()
+    command = [BONFIRE, "import", "mlflow", str(tmp_path), "--data", str(tmp_path / "data")]
+    refused = subprocess.run(command, capture_output=True, text=True)
+    assert refused.returncode == 2 and "mlflow server --backend-store-uri" in refused.stderr
+    assert not (tmp_path / "data").exists()

@@ -1,0 +1,157 @@
+"""A machine with pretended NVIDIA GPUs: runs the real binary against the stand-ins, and reads which calls they got."""
+
+import json
+import subprocess
+import sysconfig
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ptx import Launch
+from support.paths import BONFIRE, ROOT
+from support.tiny_networks import CLASSES, write_bert, write_pictures, write_resnet, write_task
+
+HERE = Path(__file__).parent
+DATA = ROOT / "configs" / "data"
+# NVIDIA's wheels in this Python environment.
+WHEELS = Path(sysconfig.get_path("purelib")) / "nvidia"
+MODELS = ["linear", "mlp", "cnn", "transformer"]
+FAMILIES = ["resnet", "bert"]
+# The name, the family and the settings of each network of full size.
+NETWORKS = [
+    ("ResNet-50", "resnet", ["data.batch=32"]),
+    ("BERT-base", "bert", ["data.batch=32", "data.text.context=128"]),
+]
+
+
+def build_stand_ins(folder: Path) -> Path:
+    """Compiles the two libraries into the folder, and returns it."""
+    # The libraries must keep their state when cudarc, which first only looks for them, unloads them.
+    flags = ["-std=gnu2x", "-O1", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-Wl,-z,nodelete"]
+    flags.append(f"-I{WHEELS}/cuda_runtime/include")
+    for source, library in [("cuda.c", "libcuda.so"), ("nvml.c", "libnvidia-ml.so.1")]:
+        subprocess.run(["cc", *flags, ROOT / "tests/support/stand_in" / source, "-o", folder / library], check=True)
+    return folder
+
+
+def write_spec(folder: Path, kind: str) -> Path:
+    """A spec for one trial of a built-in model with its default sizes, on a GPU. An epoch has 12 steps.
+
+    For one of FAMILIES, all of a tiny network is trained.
+    """
+    data: dict[str, Any] = {"label": "label", "split": {"train": 0.4, "valid": 0.05, "test": 0.55}}
+    task = "classification"
+    if kind == "transformer":
+        (folder / "text.txt").write_bytes(
+            (DATA / "moby_dick.txt").read_bytes()[:3_700].decode(errors="ignore").encode()
+        )
+        data, task = {"dataset": "./text.txt", "text": {"column": "text", "context": 32}, "batch": 8}, "language_model"
+    elif kind == "cnn":
+        data |= {"dataset": str(DATA / "digits-images.parquet"), "image": {"column": "image", "shape": [1, 8, 8]}}
+    else:
+        data["dataset"] = str(DATA / "digits.parquet")
+    spec = {"kind": "sweep", "version": 1, "name": kind, "data": data, "task": task, "model": {"kind": kind}}
+    if kind in FAMILIES:
+        spec = write_task(folder, kind)
+    spec |= {"train": {"epochs": 1}, "resources": {"gpu": 1}, "retry": {"attempts": 1}}
+    path = folder / f"{kind}.yaml"
+    path.write_text(json.dumps(spec))
+    return path
+
+
+def write_networks(folder: Path) -> None:
+    """With rows for three steps. The specs use them in place of the tiny networks."""
+    write_resnet(folder / "resnet", bottleneck=True, full_size=True)
+    write_pictures(folder / "pictures", 120)
+    write_bert(folder / "bert", full_size=True)
+    texts = [f"{row} {'the sky ' * 64},{CLASSES[row % 3]}" for row in range(120)]
+    (folder / "texts.csv").write_text("\n".join(["text,label", *texts]))
+
+
+@dataclass
+class Calls:
+    """What a process has asked of the driver. Each call is its name, followed by its values."""
+
+    pid: int
+    calls: list[list[str]]
+
+    def values(self, name: str) -> list[str]:
+        """The first value of each call with this name."""
+        return [call[1] for call in self.calls if call[0] == name]
+
+    def passes(self) -> list["Calls"]:
+        """Splits the calls at each training batch, whose input and targets have a stream of their own."""
+        streams = {call[2] for call in self.calls if call[0] == "launch"}
+        passes: list[Calls] = []
+        if not streams:
+            return passes
+        copies = 0
+        for call in self.calls:
+            if call[0] == "upload" and call[2] not in streams:
+                copies += 1
+                if copies % 2 == 1:
+                    passes.append(Calls(self.pid, []))
+            if passes:
+                passes[-1].calls.append(call)
+        return passes
+
+
+class Machine:
+    """`gpus` is the value of STAND_IN_GPUS. `folder` gets the data directory and the records of the stand-ins."""
+
+    def __init__(self, stand_ins: Path, folder: Path, gpus: str, **variables: str) -> None:
+        self.folder = folder
+        self.records = folder / "records"
+        self.records.mkdir(exist_ok=True)
+        self.binary = BONFIRE
+        # Nothing of this machine's own GPUs or toolkits is inherited. NVRTC is found through `python3`.
+        self.variables = {
+            "PATH": f"{sysconfig.get_path('scripts')}:/usr/bin:/bin",
+            "LD_LIBRARY_PATH": str(stand_ins),
+            "VK_ICD_FILENAMES": "none",
+            "STAND_IN_GPUS": gpus,
+            "STAND_IN_FOLDER": str(self.records),
+            **variables,
+        }
+
+    def run(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
+        command = [self.binary, *map(str, arguments)]
+        return subprocess.run(
+            command, cwd=self.folder, env=self.variables, capture_output=True, text=True, timeout=1800
+        )
+
+    def output(self, *arguments: str | Path) -> str:
+        """What a command prints, which must succeed."""
+        done = self.run(*arguments)
+        if done.returncode != 0:
+            raise RuntimeError(done.stdout + done.stderr + self.run("trial", "logs", "last").stdout)
+        return done.stdout
+
+    def train(self, kind: str, *settings: str) -> list[Calls]:
+        """Runs a trial. Returns the calls of the processes that trained."""
+        self.take_calls()
+        self.output("run", write_spec(self.folder, kind), "--quiet", *(f"--set={setting}" for setting in settings))
+        return [process for process in self.take_calls() if process.passes()]
+
+    def launches(self, process: Calls, number: int) -> list[Launch]:
+        """Those of one of the passes."""
+        wanted = {id(call) for call in process.passes()[number].calls}
+        memory, launches = {}, []
+        for call in process.calls:
+            if call[0] == "upload":
+                memory[f"*{call[3]}"] = bytes.fromhex(call[4].strip("-"))
+            elif call[0] == "launch" and id(call) in wanted:
+                kernel, grid, threads = call[1].split("/")
+                parameters = tuple(None if value[0] == "*" else bytes.fromhex(value) for value in call[3:])
+                metadata = memory.get([value for value in call[3:] if value[0] == "*"][-1], b"")
+                sizes = tuple(map(int, grid.split("x")))
+                launches.append(Launch(self.records / f"{kernel}.ptx", sizes, int(threads), parameters, metadata))
+        return launches
+
+    def take_calls(self) -> list[Calls]:
+        """The calls of each process since this was last called, the oldest process first."""
+        processes = []
+        for path in sorted(self.records.glob("*.calls"), key=lambda path: path.stat().st_mtime):
+            processes.append(Calls(int(path.stem), [line.split() for line in path.read_text().splitlines()]))
+            path.unlink()
+        return processes

@@ -1,0 +1,9 @@
+# Built-in models with LibTorch, from $LIBTORCH (see docs/reference/gpu.md).
+export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/torch"
+# The same packages in both commands, so that the tensor crates are built once.
+torch_build=(--locked --workspace --features bonfire/torch)
+cargo test "${torch_build[@]}" --test torch
+cargo build "${torch_build[@]}" --bin bonfire
+folder="$(mktemp -d)"
+trap 'rm -rf "$folder"' EXIT
+"$CARGO_TARGET_DIR/debug/bonfire" run configs/digits-cnn.yaml --set train.engine=torch --data "$folder"

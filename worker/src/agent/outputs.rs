@@ -1,0 +1,272 @@
+//! The files that programs have written. An output is deleted only if the fleet has stored it, a person has said so, or a search has
+//! beaten its trial. Everything else stays on this worker.
+//!
+//! `list` finds the outputs, `choose` decides their fate, and `store` uploads them. These steps give the proofs of `permission`, which
+//! `Folder::delete` demands. `keeper` repeats the steps for what has stayed, and for what `recover` finds after a crash.
+
+mod calls;
+mod choose;
+mod folder;
+mod full_disk;
+mod keeper;
+mod list;
+mod permission;
+mod recover;
+mod store;
+mod unstored;
+mod upload;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::Digest;
+use bonfire_domain::outputs::{Delivery, Standing, Writer};
+use bonfire_launch::secrets::secrets_of;
+use bonfire_proto::client::ClientError;
+use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
+use tokio_util::task::TaskTracker;
+
+pub use self::folder::{Folder, Record};
+pub use self::full_disk::Filler;
+use self::permission::{Permission, Permits};
+pub use self::recover::{
+    TRIAL_PREFIX, delete_outputs_of_sweep, hand_over_outputs, own_trial_folder, tidy_folder,
+};
+use self::store::Storing;
+use super::blobs::fetcher::{BlobFetcher, FetchError};
+use crate::config::WorkerConfig;
+use crate::machine;
+use crate::protocol::spool::packed_checkpoints;
+
+/// Other members that work in a folder are ended within this time, unless their worker hangs.
+const GUEST_WAIT_MAX: Duration = Duration::from_secs(60);
+const GUEST_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// A delivery is refused if the coordinator is just deleting an equal blob, and an upload if another member still writes the file.
+const TRIES: u32 = 3;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Outputs {
+    pub fetcher: BlobFetcher,
+    /// The worker's data folder, and the name of its machine.
+    data: PathBuf,
+    machine: String,
+    is_temporary: bool,
+    /// See [`Record::fleet`].
+    fleet: String,
+    last_filler: full_disk::LastFiller,
+    tries: Arc<Mutex<keeper::Tries>>,
+    is_storing: Arc<AtomicBool>,
+    deletions: TaskTracker,
+}
+
+/// The folder of a running attempt. Dropping it deletes nothing, and lets the trial's next attempt have the path.
+pub struct TrialFolder {
+    pub folder: Folder,
+    pub lock: Option<OwnedMutexGuard<()>>,
+}
+
+/// What the end of an attempt says about its outputs.
+#[derive(Default)]
+pub struct Report {
+    /// Lines for the trial's log.
+    pub messages: Vec<String>,
+    /// Notes that no delivery could bring to the coordinator.
+    pub undelivered: Vec<String>,
+    /// Set if the program has failed on a full disk.
+    pub filler: Option<Filler>,
+    has_failed: bool,
+}
+
+impl Outputs {
+    /// `spool`: the absolute path of the parent of the attempts' folders.
+    pub fn new(config: &WorkerConfig, spool: &Path, fetcher: BlobFetcher) -> Outputs {
+        Outputs {
+            fetcher,
+            data: spool.parent().unwrap_or(spool).to_owned(),
+            machine: machine::host_name()
+                .or(config.name.clone())
+                .unwrap_or_default(),
+            is_temporary: config.idle.is_some(),
+            fleet: Digest::of(format!("outputs {}", config.token.expose()).as_bytes()).hex(),
+            last_filler: Default::default(),
+            tries: Arc::default(),
+            is_storing: Arc::default(),
+            deletions: TaskTracker::new(),
+        }
+    }
+
+    /// The record of an attempt that has not ended. `spool`: the attempt's folder.
+    pub fn record(
+        &self,
+        writer: Writer,
+        spool: &Path,
+        keep: Option<Vec<String>>,
+        secrets: Vec<String>,
+    ) -> Record {
+        Record {
+            writer: Some(writer),
+            spool: list::name_of(spool),
+            fleet: self.fleet.clone(),
+            keep,
+            secret_values: digest_of_secrets(&secrets),
+            secrets,
+            is_cut_short: true,
+            ..Record::default()
+        }
+    }
+
+    /// Stores the outputs of a program that has ended, and frees the path of its folder.
+    ///
+    /// - `error`: how the program has failed, if it has.
+    /// - `acknowledged`: fires when the coordinator has the attempt's events. Its terms depend on the values and checkpoints in them.
+    pub async fn end(
+        self,
+        own: TrialFolder,
+        error: Option<String>,
+        acknowledged: oneshot::Receiver<()>,
+    ) -> Report {
+        let TrialFolder { mut folder, lock } = own;
+        let (mut seen, last_filler) = (folder.clone(), self.last_filler.clone());
+        let look = move || {
+            let filler = error.and_then(|error| last_filler.find(&seen, &error));
+            let is_empty = packed_checkpoints(&seen.spool).is_empty()
+                && seen.rank_parts().is_empty()
+                && seen.list().is_empty();
+            if !is_empty {
+                // After a crash during the upload, the user is then told that the program had finished. The earlier record is safe, too.
+                seen.record.is_cut_short = true;
+                let _ = seen.write_record();
+            }
+            (filler, is_empty)
+        };
+        let (filler, is_empty) = blocking(look).await;
+        let (permits, report) = match is_empty || acknowledged.await.is_err() {
+            true => (Permits::none(), Report::default()),
+            false => self.settle(&mut folder).await,
+        };
+        // Guests may only be told to end after this attempt's end is reported, so that report cannot wait for them.
+        let (has_guests, (moved, has_moved)) = (folder.has_guests(), oneshot::channel::<()>());
+        self.deletions.spawn_blocking(move || {
+            let since = Instant::now();
+            while folder.has_guests() && since.elapsed() < GUEST_WAIT_MAX {
+                std::thread::sleep(GUEST_CHECK_INTERVAL);
+            }
+            let trash = delete(&folder, &permits);
+            drop((lock, moved));
+            folder::empty_trash(trash);
+        });
+        if !has_guests && !is_empty {
+            // Afterwards, the files that stay are where the notes say.
+            let _ = has_moved.await;
+        }
+        Report { filler, ..report }
+    }
+
+    /// Stores what the fleet takes. Returns what may be deleted.
+    async fn settle(&self, folder: &mut Folder) -> (Permits, Report) {
+        let Some(writer) = folder.record.writer.clone() else {
+            return (Permits::none(), Report::default());
+        };
+        let mut storing = Storing {
+            outputs: self,
+            folder,
+            writer,
+            permits: Permits::none(),
+            messages: Vec::new(),
+        };
+        let mut result = self.try_to_store(&mut storing).await;
+        for _ in 1..TRIES {
+            if result.is_err() {
+                result = self.try_to_store(&mut storing).await;
+            }
+        }
+        let mut report = Report::default();
+        if let Err(error) = result {
+            let reason = match error {
+                FetchError::Call(ClientError::NotFound(_)) => {
+                    "the worker stores it when the coordinator is upgraded".to_owned()
+                }
+                error => format!("the worker tries again after this error: {error}"),
+            };
+            let left = storing
+                .undecided()
+                .await
+                .into_iter()
+                .map(|file| (file, reason.clone()))
+                .collect();
+            let delivery = Delivery {
+                left: storing.notes_on(&left),
+                ..Delivery::new(storing.writer.clone())
+            };
+            if calls::deliver(&self.fetcher, &delivery).await.is_err() {
+                report.undelivered.clone_from(&delivery.left);
+            }
+            (storing.messages, report.has_failed) = (delivery.left, true);
+        }
+        (
+            storing.permits,
+            Report {
+                messages: storing.messages,
+                ..report
+            },
+        )
+    }
+
+    async fn try_to_store(&self, storing: &mut Storing<'_>) -> Result<(), FetchError> {
+        let terms = calls::ask_terms(&self.fetcher, &storing.writer, 0).await?;
+        let deleted = Permission::by_deletion(storing.folder.record.fleet == self.fleet);
+        match (terms.standing.clone(), deleted) {
+            (Standing::Known(facts), _) => storing.store(terms, &facts).await?,
+            (Standing::SweepDeleted, Some(permission)) => {
+                storing.permits = Permits::Everything(permission)
+            }
+            // This fleet has none of the attempt's checkpoints.
+            (Standing::SweepDeleted | Standing::Unknown, _) => {
+                storing.folder.record.is_cut_short = true
+            }
+        }
+        Ok(())
+    }
+}
+
+impl TrialFolder {
+    /// Moves away what an earlier attempt has left at the path, and writes the record. Must be called before the program starts.
+    pub async fn prepare(self) -> io::Result<TrialFolder> {
+        blocking(move || {
+            self.folder
+                .trial
+                .parent()
+                .map(std::fs::create_dir_all)
+                .transpose()?;
+            recover::make_way(&self.folder.trial)?;
+            self.folder.write_record().map(|()| self)
+        })
+        .await
+    }
+}
+
+/// [`Folder::delete`], with its error in the log. The trial's next attempt or the worker's next start tries again.
+fn delete(folder: &Folder, permits: &Permits) -> Vec<PathBuf> {
+    folder.delete(permits).unwrap_or_else(|error| {
+        tracing::warn!(path = %folder.trial.display(), %error, "cannot move the files of a trial; they stay where they are");
+        Vec::new()
+    })
+}
+
+/// Shows whether a later worker has the same values. It is too short to confirm a guess of a secret.
+fn digest_of_secrets(names: &[String]) -> String {
+    Digest::of(secrets_of(names).join("\n").as_bytes()).hex()[..6].to_owned()
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and drops this task too.
+        Err(_) => std::future::pending().await,
+    }
+}

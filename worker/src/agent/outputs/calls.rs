@@ -1,0 +1,33 @@
+//! The two calls to the coordinator. Both are repeated while it cannot be reached.
+
+use bonfire_domain::outputs::{Delivery, Inquiry, Terms, Writer};
+
+use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
+
+/// Proves that the coordinator's log has a delivery.
+pub(super) struct Receipt(());
+
+/// `bytes`: see [`Inquiry::bytes`].
+pub(super) async fn ask_terms(
+    fetcher: &BlobFetcher,
+    writer: &Writer,
+    bytes: u64,
+) -> Result<Terms, FetchError> {
+    let inquiry = &Inquiry {
+        writer: writer.clone(),
+        bytes,
+    };
+    fetcher
+        .call(|to| async move { to.blobs.post("/v1/outputs/terms", inquiry).await })
+        .await
+}
+
+pub(super) async fn deliver(
+    fetcher: &BlobFetcher,
+    delivery: &Delivery,
+) -> Result<Receipt, FetchError> {
+    fetcher
+        .call(|to| async move { to.blobs.post("/v1/outputs", delivery).await })
+        .await
+        .map(Receipt)
+}

@@ -1,0 +1,217 @@
+//! Decides for each output whether it is stored, deleted with a permission, or left on the worker. No I/O.
+
+use std::cmp::Reverse;
+use std::path::Path;
+
+use bonfire_domain::cluster::check_artifact_name;
+use bonfire_domain::outputs::{AttemptFacts, FILES_MAX, NAMED_BYTES_MAX, Terms};
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+
+use super::folder::Record;
+use super::list::{Output, Role};
+use super::permission::Permission;
+
+const MB: u64 = 1_000_000;
+/// The number of files and of bytes that a beaten trial keeps.
+const USUAL: (usize, u64) = (100, 100 * MB);
+#[rustfmt::skip]
+const WEIGHTS: &[&str] = &[
+    "pt", "pth", "ckpt", "safetensors", "bin", "distcp", "onnx", "gguf", "h5", "keras", "pb", "msgpack", "mpk", "bpk", "pkl", "joblib",
+    "ubj", "cbm", "model", "weights",
+];
+const ABOVE_LIMIT: &str =
+    "above the fleet's limits.output_bytes_max; what keep names has no such limit";
+const ABOVE_ALL_LIMITS: &str = "above the limit of 100,000 files and 2 TiB";
+const NO_ROOM: &str = "the coordinator's disk has no room";
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Fate {
+    /// `is_large`: the trial has it only until it is beaten.
+    Store {
+        is_large: bool,
+    },
+    Delete(Permission),
+    /// It stays on the worker, for this reason.
+    Leave(String),
+    /// Its fate depends on how the other members end.
+    Wait,
+}
+
+pub(super) struct Rules<'a> {
+    pub record: &'a Record,
+    pub terms: &'a Terms,
+    pub facts: &'a AttemptFacts,
+    /// The start of the names of the artifacts.
+    pub prefix: &'a str,
+    /// The disk of a temporary worker may go with it, so the operator's limit does not apply.
+    pub is_temporary: bool,
+}
+
+/// How many more files and bytes fit.
+struct Budget(usize, u64);
+
+impl Budget {
+    fn take(&mut self, file: &Output) -> bool {
+        let rest = self.0.checked_sub(1).zip(self.1.checked_sub(file.bytes));
+        rest.map(|(files, bytes)| *self = Budget(files, bytes))
+            .is_some()
+    }
+}
+
+impl Rules<'_> {
+    /// Returns the files in the order of their importance, and the problems of `keep`.
+    pub fn choose(&self, mut files: Vec<Output>) -> (Vec<(Output, Fate)>, Vec<String>) {
+        let (facts, mut problems) = (self.facts, Vec::new());
+        let keep = self
+            .record
+            .keep
+            .as_ref()
+            .map(|patterns| compile(patterns, &mut problems));
+        // A pattern with a mistake may be the one that names the weights.
+        let keep = keep.filter(|_| problems.is_empty());
+        // Of equally important files the newest come first, because a training writes its result at the end.
+        files.sort_by_cached_key(|file| {
+            (
+                !self.is_rescued(file),
+                rank(&file.name),
+                Reverse(file.changed),
+            )
+        });
+        let empty = Permission::empty(files.iter().filter(|file| file.role == Role::Unsaved));
+
+        let after_stored = |(files, bytes): (usize, u64)| {
+            Budget(
+                files.saturating_sub(facts.stored_files),
+                bytes.saturating_sub(facts.stored_bytes),
+            )
+        };
+        let (mut usual, mut all) = (
+            after_stored(USUAL),
+            after_stored((FILES_MAX, NAMED_BYTES_MAX)),
+        );
+        let (mut allowed, mut room) = (
+            after_stored((usize::MAX, self.terms.bytes_max)).1,
+            self.terms.room_bytes,
+        );
+        let mut decide = |file: &Output| {
+            if let Some(fate) = self.fate_without_limits(file, keep.as_ref(), empty) {
+                return fate;
+            }
+            let is_wanted = keep.is_some() || self.is_rescued(file);
+            let is_large = !is_wanted && facts.competes && !usual.take(file);
+            if let Some(permission) = Permission::beaten(facts).filter(|_| is_large) {
+                return Fate::Delete(permission);
+            }
+            let reason = match check_artifact_name(&format!("{}{}", self.prefix, file.name)) {
+                _ if file.role == Role::Unreadable => "the folder cannot be read",
+                _ if file.name.contains(char::REPLACEMENT_CHARACTER) => "its name is not UTF-8",
+                Err(problem) => {
+                    return Fate::Leave(format!(
+                        "its name is not valid for an artifact: {problem}"
+                    ));
+                }
+                Ok(()) if file.bytes > allowed && !is_wanted && !self.is_temporary => ABOVE_LIMIT,
+                Ok(()) if file.bytes > room => NO_ROOM,
+                Ok(()) if !all.take(file) => ABOVE_ALL_LIMITS,
+                Ok(()) => {
+                    (allowed, room) = (
+                        allowed.saturating_sub(if is_wanted { 0 } else { file.bytes }),
+                        room - file.bytes,
+                    );
+                    return Fate::Store { is_large };
+                }
+            };
+            Fate::Leave(reason.to_owned())
+        };
+        let fates: Vec<Fate> = files.iter().map(&mut decide).collect();
+        (files.into_iter().zip(fates).collect(), problems)
+    }
+
+    /// `None` for a file that is stored if the limits allow it.
+    fn fate_without_limits(
+        &self,
+        file: &Output,
+        keep: Option<&Gitignore>,
+        empty: Option<Permission>,
+    ) -> Option<Fate> {
+        let (role, facts, patterns) = (
+            file.role,
+            self.facts,
+            self.record.keep.as_deref().unwrap_or_default(),
+        );
+        let is_named = keep.map(|keep| {
+            keep.matched_path_or_any_parents(&file.name, false)
+                .is_ignore()
+        });
+        let of_checkpoint =
+            Permission::in_checkpoint(role, facts).or(Permission::by_checkpoint_keep(role, facts));
+        let keeps_nothing = keep.is_some() && patterns.is_empty();
+        let permission = match role {
+            // A pattern such as `**` does not mean keys.
+            Role::Credentials
+                if !patterns
+                    .iter()
+                    .any(|pattern| Path::new(&file.name).ends_with(pattern)) =>
+            {
+                Permission::no_output(role)
+            }
+            Role::Unsaved if empty.is_some() => empty,
+            _ if is_named == Some(true) => None,
+            // `keep: []` gives up what may be a checkpoint. After a crash or a loss, that may be the newest whole one.
+            Role::Unsaved | Role::PossiblyBest if keeps_nothing && !self.record.is_cut_short => {
+                Permission::by_keep(is_named)
+            }
+            Role::Unreadable if keeps_nothing => Permission::by_keep(is_named),
+            Role::Shared if facts.is_running => return Some(Fate::Wait),
+            // `keep` is about other files than checkpoints, so it gives up no checkpoint that the fleet lacks.
+            Role::Saved(_) | Role::Shared | Role::Unsaved => {
+                of_checkpoint.or(Permission::by_cancel(self.record.is_discarded, facts))
+            }
+            Role::PossiblyBest | Role::Unreadable => None,
+            Role::Cache | Role::Credentials | Role::Other => {
+                Permission::by_keep(is_named).or(Permission::no_output(role))
+            }
+        };
+        permission.map(Fate::Delete)
+    }
+
+    /// Whether it may be the best weights or, after an error, all that is left of the training. Such a file counts as named by `keep`.
+    fn is_rescued(&self, file: &Output) -> bool {
+        let is_of_checkpoint = matches!(file.role, Role::Saved(_) | Role::Shared | Role::Unsaved);
+        file.role == Role::PossiblyBest || (self.record.has_failed && is_of_checkpoint)
+    }
+}
+
+/// Weights come first, and hidden files last.
+fn rank(name: &str) -> u8 {
+    match name {
+        _ if name
+            .split('.')
+            .skip(1)
+            .any(|ending| WEIGHTS.contains(&ending)) =>
+        {
+            0
+        }
+        _ if name.split('/').any(|part| part.starts_with('.')) => 2,
+        _ => 1,
+    }
+}
+
+fn compile(patterns: &[String], problems: &mut Vec<String>) -> Gitignore {
+    let mut builder = GitignoreBuilder::new(".");
+    for pattern in patterns {
+        let line = pattern
+            .strip_prefix('.')
+            .filter(|rest| rest.starts_with('/'));
+        if let Err(error) = builder.add_line(None, line.unwrap_or(pattern)) {
+            problems.push(format!("keep: {error}"));
+        }
+    }
+    builder.build().unwrap_or_else(|error| {
+        problems.push(format!("keep: {error}"));
+        Gitignore::empty()
+    })
+}
+
+#[cfg(test)]
+mod tests;

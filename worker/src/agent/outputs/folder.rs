@@ -1,0 +1,243 @@
+//! The folders of a program's attempt, and the one function that deletes them.
+//!
+//! While the attempt runs, `spool/trial-NAME` has its working directory, and `spool/trial-NAME.json` its [`Record`]. What may not be deleted
+//! afterwards is *set aside*: it moves to a folder of its own in `outputs`, so that the trial's next attempt has the old path.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::outputs::Writer;
+use bonfire_domain::{AttemptId, Digest, WallMs};
+use bonfire_launch::files::remove_all;
+use serde::{Deserialize, Serialize};
+
+use super::list::entries;
+use super::permission::Permits;
+use crate::machine;
+use crate::protocol::spool::guest_lock;
+
+/// In the worker's data folder, beside `spool`.
+pub(super) const SET_ASIDE: &str = "outputs";
+pub(super) const TRASH_PREFIX: &str = "trash-";
+const RECORD: &str = "record.json";
+
+/// What a later process must know to store the outputs of an attempt. Later versions read it, so a new field needs a default.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Record {
+    /// `None` for a folder that was found without a record.
+    pub writer: Option<Writer>,
+    /// The name of the attempt's folder in `spool`.
+    pub spool: String,
+    /// A digest of the worker's token. Another fleet has the same ids.
+    pub fleet: String,
+    /// `keep` and `secrets` in the spec, and a digest of the values of the secrets.
+    pub keep: Option<Vec<String>>,
+    pub secrets: Vec<String>,
+    pub secret_values: String,
+    pub has_failed: bool,
+    /// Whether checkpoints may not have reached the fleet. True until the attempt has ended in order.
+    pub is_cut_short: bool,
+    /// Whether the leader has told the attempt to give up its checkpoints.
+    pub is_discarded: bool,
+    /// Whether those checkpoints were turned back into files.
+    pub is_unpacked: bool,
+    /// Since when the fleet has refused the files.
+    pub since: Option<WallMs>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Folder {
+    pub record: Record,
+    /// The parent of the working directory, and the attempt's folder.
+    pub trial: PathBuf,
+    pub spool: PathBuf,
+    record_file: PathBuf,
+    /// Where it is, or would be, set aside.
+    pub(super) aside: PathBuf,
+}
+
+impl Folder {
+    /// `trial`: a path in the worker's `spool`.
+    pub fn new(trial: &Path, record: Record) -> Folder {
+        let name = match &record.writer {
+            Some(Writer { id, trial, .. }) => {
+                let trial = trial.as_deref().unwrap_or("trial").replace('/', "-");
+                // The digest tells members apart, and the attempts of a restored fleet.
+                let digest = Digest::of(record.spool.as_bytes()).hex();
+                format!(
+                    "{trial}-attempt-{}-{}",
+                    id.attempt.without_member().0,
+                    &digest[..6]
+                )
+            }
+            None => format!("unknown-{}", record.spool),
+        };
+        Folder {
+            spool: trial.with_file_name(&record.spool),
+            record_file: trial.with_extension("json"),
+            aside: trial
+                .parent()
+                .unwrap_or(trial)
+                .with_file_name(SET_ASIDE)
+                .join(name),
+            trial: trial.to_owned(),
+            record,
+        }
+    }
+
+    /// A folder in `spool` that has a record.
+    pub(super) fn read(trial: &Path) -> Option<Folder> {
+        let record =
+            read_record(&trial.with_extension("json")).filter(|record| !record.spool.is_empty());
+        Some(Folder::new(trial, record?))
+    }
+
+    /// The folders that are set aside in a data folder.
+    pub(super) fn all_aside(data: &Path) -> Vec<Folder> {
+        let read =
+            |aside: PathBuf| Some(Folder::in_place(read_record(&aside.join(RECORD))?, aside));
+        entries(&data.join(SET_ASIDE)).filter_map(read).collect()
+    }
+
+    fn in_place(record: Record, aside: PathBuf) -> Folder {
+        Folder {
+            record,
+            trial: aside.join("trial"),
+            spool: aside.join("attempt"),
+            record_file: aside.join(RECORD),
+            aside,
+        }
+    }
+
+    pub fn id(&self) -> Option<AttemptId> {
+        self.record.writer.as_ref().map(|writer| writer.id)
+    }
+
+    pub(super) fn is_aside(&self) -> bool {
+        self.trial.starts_with(&self.aside)
+    }
+
+    /// The path that one of its files has after the folder is set aside.
+    pub(super) fn path_aside(&self, path: &Path) -> PathBuf {
+        let moved = Folder::in_place(Record::default(), self.aside.clone());
+        let below = |from: &Path, to: &Path| Some(to.join(path.strip_prefix(from).ok()?));
+        below(&self.trial, &moved.trial)
+            .or_else(|| below(&self.spool, &moved.spool))
+            .unwrap_or(moved.aside)
+    }
+
+    /// Whether other members still work in it.
+    pub(super) fn has_guests(&self) -> bool {
+        File::open(guest_lock(&self.trial))
+            .is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+    }
+
+    pub fn write_record(&self) -> io::Result<()> {
+        let part = self.record_file.with_extension("part");
+        let written = fs::write(&part, serde_json::to_vec(&self.record)?)
+            .and_then(|()| fs::rename(&part, &self.record_file));
+        written.inspect_err(|_| drop(fs::remove_file(&part)))
+    }
+
+    /// The record moves last. So a later start finishes what a crash has interrupted, and nobody sees half a folder.
+    pub(super) fn set_aside(&self) -> io::Result<()> {
+        // On a full disk, the earlier record must do. It permits no more than this one.
+        let _ = self.write_record();
+        if self.is_aside() {
+            return Ok(());
+        }
+        let mut aside = self.aside.clone();
+        // Two fleets that have used this data folder may have given a trial the same name.
+        while aside.join(RECORD).exists() {
+            aside.as_mut_os_string().push("-again");
+        }
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&aside)?;
+        let moved = Folder::in_place(Record::default(), aside);
+        move_if_present(&self.spool, &moved.spool)?;
+        move_if_present(&self.trial, &moved.trial)?;
+        fs::rename(&self.record_file, moved.record_file)
+    }
+
+    /// Deletes what the permits cover and what is no output, and sets the rest aside. No other code deletes an attempt's outputs (I23).
+    /// The files are listed anew, so a file that was written after the permits were given stays.
+    ///
+    /// Returns folders that are out of the way, and that [`empty_trash`] must still remove.
+    pub(super) fn delete(&self, permits: &Permits) -> io::Result<Vec<PathBuf>> {
+        let staying: BTreeSet<PathBuf> = self
+            .list()
+            .into_iter()
+            .filter(|file| !permits.cover(file))
+            .map(|file| file.path)
+            .collect();
+        // Without a record, nothing says which files are outputs.
+        if self.record.writer.is_none() && !matches!(permits, Permits::Everything(_)) {
+            return self.set_aside().map(|()| Vec::new());
+        }
+        if !staying.is_empty() {
+            // The files at the top of the attempt's folder are its notes, and `work` may be a link. The next listing needs both.
+            let inner = entries(&self.trial)
+                .filter(|path| !path.is_symlink())
+                .chain(entries(&self.spool).filter(|path| path.is_dir()));
+            inner.for_each(|path| remove_except(&path, &staying));
+            return self.set_aside().map(|()| Vec::new());
+        }
+        let folders = if self.is_aside() {
+            vec![&self.aside]
+        } else {
+            vec![&self.trial, &self.spool]
+        };
+        let mut trash = Vec::new();
+        for folder in folders {
+            let to = folder.with_file_name(format!("{TRASH_PREFIX}{}", machine::random()?));
+            // A full disk may have no room for the new name.
+            move_if_present(folder, &to).or_else(|_| remove_all(folder))?;
+            let _ = fs::remove_file(to.join(RECORD)); // only a folder that was set aside has it
+            trash.push(to);
+        }
+        let _ = fs::remove_file(&self.record_file); // a record without folders does no harm
+        Ok(trash)
+    }
+}
+
+pub(super) fn empty_trash(folders: Vec<PathBuf>) {
+    for path in folders {
+        if let Err(error) = remove_all(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            // For example, a program has started a container, whose files belong to another user.
+            tracing::warn!(path = %path.display(), %error, "cannot delete all files of an earlier trial: delete them yourself");
+        }
+    }
+}
+
+/// Errors only leave files behind.
+fn remove_except(path: &Path, staying: &BTreeSet<PathBuf>) {
+    // What is below a path comes right after it in the order.
+    match staying
+        .range(path.to_owned()..)
+        .next()
+        .filter(|next| next.starts_with(path))
+    {
+        Some(next) if next == path => {}
+        Some(_) => entries(path).for_each(|inner| remove_except(&inner, staying)),
+        None => drop(fs::remove_file(path).or_else(|_| remove_all(path))),
+    }
+}
+
+fn read_record(path: &Path) -> Option<Record> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+fn move_if_present(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !from.exists() => Ok(()),
+        moved => moved,
+    }
+}

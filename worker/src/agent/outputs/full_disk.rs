@@ -1,0 +1,70 @@
+//! Finds out whether a program has failed because another one has filled the worker's disk.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::folder::Folder;
+use super::list::walk;
+use super::recover::running_folders;
+
+/// With less free space, a disk is full whatever the program has said.
+const FULL_BYTES: u64 = 1 << 20;
+/// The files of the program that has filled the disk may be gone before a slower neighbour has exited.
+const REMEMBERED: Duration = Duration::from_secs(60);
+
+/// Whose files have filled the disk on which a program has failed.
+#[derive(Clone, Copy)]
+pub enum Filler {
+    Itself,
+    Others,
+}
+
+/// When a program has last filled the disk, and with how many bytes.
+#[derive(Clone, Default)]
+pub(super) struct LastFiller(Arc<Mutex<Option<(Instant, u64)>>>);
+
+impl LastFiller {
+    /// `error`: how the program has failed. `None` if the disk was not full. Blocks on the disk.
+    pub fn find(&self, folder: &Folder, error: &str) -> Option<Filler> {
+        let (Some(spool), Some((free, total))) = (
+            folder.trial.parent(),
+            bonfire_store::disk_bytes(&folder.trial),
+        ) else {
+            return None;
+        };
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let earlier = last
+            .filter(|(at, _)| at.elapsed() < REMEMBERED)
+            .map(|(_, bytes)| bytes);
+        // The error alone may be about another disk. But the cache or the program may have freed a little space since.
+        let was_full =
+            error.contains("No space left on device") && (free < total / 20 || earlier.is_some());
+        if free >= FULL_BYTES && !was_full {
+            return None;
+        }
+        let others = running_folders(spool)
+            .filter(|other| other.id().map(|id| id.trial) != folder.id().map(|id| id.trial));
+        // A program that has hardly written anything is not the cause, even if the files that fill the disk belong to no trial.
+        let most = others
+            .map(|other| bytes_of(&other))
+            .chain(earlier)
+            .fold(total / 1_000, u64::max);
+        let own = bytes_of(folder);
+        if own >= most {
+            *last = Some((Instant::now(), own));
+        }
+        Some(if own < most {
+            Filler::Others
+        } else {
+            Filler::Itself
+        })
+    }
+}
+
+fn bytes_of(folder: &Folder) -> u64 {
+    [&folder.trial, &folder.spool]
+        .iter()
+        .flat_map(|root| walk(root, "", &|_| false))
+        .map(|file| file.bytes)
+        .sum()
+}

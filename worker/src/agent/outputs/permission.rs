@@ -1,0 +1,123 @@
+//! The proofs without which no output is deleted (invariant I23). Each constructor takes the evidence for its case.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use bonfire_domain::WallMs;
+use bonfire_domain::cluster::ONLY_FOR_THE_BEST;
+use bonfire_domain::outputs::AttemptFacts;
+
+use super::calls::Receipt;
+use super::list::{Output, Role};
+
+/// Why a file may be deleted. The text is for the trial's log.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Permission(&'static str);
+
+/// What may be deleted of a folder.
+pub(super) enum Permits {
+    Everything(#[expect(dead_code, reason = "it is only a proof")] Permission),
+    /// Each file only as long as it has this size and time.
+    Files(BTreeMap<PathBuf, ((u64, i128), Permission)>),
+}
+
+impl Permission {
+    pub fn reason(self) -> &'static str {
+        self.0
+    }
+
+    // The fleet has stored the file.
+
+    pub fn delivered(_: &Receipt) -> Permission {
+        Permission("stored as an artifact")
+    }
+
+    pub fn in_checkpoint(role: Role, facts: &AttemptFacts) -> Option<Permission> {
+        match role {
+            Role::Saved(step) if facts.stored_steps.contains(&step) => {
+                Some(Permission("saved as a checkpoint instead"))
+            }
+            // The first member reports these checkpoints, and its attempt only ends well after the last of them.
+            Role::Shared
+                if !facts.is_running && !facts.is_broken && facts.newest_step.is_some() =>
+            {
+                Some(Permission("belongs to a shared checkpoint"))
+            }
+            _ => None,
+        }
+    }
+
+    // A person has said so.
+
+    pub fn by_checkpoint_keep(role: Role, facts: &AttemptFacts) -> Option<Permission> {
+        let is_replaced = matches!(role, Role::Saved(step) if Some(step) <= facts.newest_step);
+        is_replaced.then_some(Permission(
+            "replaced by a newer checkpoint; checkpoint.keep says how many stay",
+        ))
+    }
+
+    /// `is_named`: whether `keep` matches the file, if the spec has `keep`.
+    pub fn by_keep(is_named: Option<bool>) -> Option<Permission> {
+        (is_named == Some(false)).then_some(Permission("does not match keep"))
+    }
+
+    /// `is_discarded`: whether the leader has told the attempt to give up its checkpoints. It also says that to a worker that was lost.
+    pub fn by_cancel(is_discarded: bool, facts: &AttemptFacts) -> Option<Permission> {
+        (is_discarded && facts.is_cancelled && !facts.is_broken)
+            .then_some(Permission("belongs to a checkpoint that was given up"))
+    }
+
+    /// `is_same_fleet`: whether the fleet that has deleted a sweep is the one for which the folder was made.
+    pub fn by_deletion(is_same_fleet: bool) -> Option<Permission> {
+        is_same_fleet.then_some(Permission("its sweep is deleted"))
+    }
+
+    pub fn by_time_limit(since: WallMs, now: WallMs, keep_seconds: u64) -> Option<Permission> {
+        let is_over = now.0.saturating_sub(since.0) / 1_000 >= keep_seconds;
+        is_over.then_some(Permission("not stored within limits.output_keep_seconds"))
+    }
+
+    // A search has beaten the trial.
+
+    pub fn beaten(facts: &AttemptFacts) -> Option<Permission> {
+        facts.is_beaten.then_some(Permission(ONLY_FOR_THE_BEST))
+    }
+
+    // The file is no output.
+
+    pub fn no_output(role: Role) -> Option<Permission> {
+        match role {
+            Role::Cache => Some(Permission("a cache; name it in the spec under keep")),
+            Role::Credentials => Some(Permission("credentials")),
+            _ => None,
+        }
+    }
+
+    /// For a checkpoint that the program had only opened. Beside other files, an empty file may be a marker.
+    pub fn empty<'a>(mut checkpoint: impl Iterator<Item = &'a Output>) -> Option<Permission> {
+        checkpoint
+            .all(|file| file.bytes == 0)
+            .then_some(Permission("empty"))
+    }
+}
+
+impl Permits {
+    pub fn none() -> Permits {
+        Permits::Files(BTreeMap::new())
+    }
+
+    pub fn add(&mut self, file: &Output, permission: Permission) {
+        if let Permits::Files(files) = self {
+            files.insert(file.path.clone(), ((file.bytes, file.changed), permission));
+        }
+    }
+
+    pub fn cover(&self, file: &Output) -> bool {
+        match self {
+            Permits::Everything(_) => true,
+            Permits::Files(files) => files
+                .get(&file.path)
+                .is_some_and(|(stamp, _)| *stamp == (file.bytes, file.changed)),
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! Stores the outputs of one folder on the fleet's terms, and tells the coordinator what has become of the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::cluster::{NOT_KEPT_NOTES_MAX, list_names, not_kept_note};
+use bonfire_domain::outputs::{AttemptFacts, Delivery, FileSet, Terms, Writer};
+use bonfire_launch::secrets::secrets_of;
+
+use super::calls::{ask_terms, deliver};
+use super::choose::{Fate, Rules};
+use super::folder::Folder;
+use super::list::Output;
+use super::permission::{Permission, Permits};
+use super::upload::{Refused, Uploader};
+use super::{Outputs, blocking, digest_of_secrets, unstored};
+use crate::agent::blobs::fetcher::FetchError;
+use crate::machine::clock;
+
+/// Smaller uploads need no room of their own on the coordinator's disk.
+const RESERVED_BYTES_MIN: u64 = 1 << 20;
+/// Of a set with more files, only so many get an entry in the replicated state. The others share a manifest.
+const ENTRIES_MAX: usize = 100;
+/// A long upload is delivered in parts, because the coordinator deletes blobs that nothing has referred to for an hour.
+const PART_TIME: Duration = Duration::from_secs(600);
+
+/// The work on one folder.
+pub(super) struct Storing<'a> {
+    pub outputs: &'a Outputs,
+    pub folder: &'a mut Folder,
+    pub writer: Writer,
+    /// They also hold after an error.
+    pub permits: Permits,
+    /// Lines for the trial's log.
+    pub messages: Vec<String>,
+}
+
+impl Storing<'_> {
+    pub async fn store(
+        &mut self,
+        mut terms: Terms,
+        facts: &AttemptFacts,
+    ) -> Result<(), FetchError> {
+        let (fetcher, record) = (&self.outputs.fetcher, &mut self.folder.record);
+        record.is_cut_short |= facts.is_broken;
+        let is_given_up = Permission::by_cancel(record.is_discarded, facts).is_some();
+        if record.is_cut_short && !is_given_up && !std::mem::replace(&mut record.is_unpacked, true)
+        {
+            unstored::unpack_all(fetcher, self.folder, facts).await;
+        }
+        let mut fates = self.choose(self.undecided().await, &terms, facts).await;
+        if bytes_to_store(&fates) >= RESERVED_BYTES_MIN {
+            // Other workers may have taken the room since the first answer.
+            terms.room_bytes = ask_terms(fetcher, &self.writer, bytes_to_store(&fates))
+                .await?
+                .room_bytes;
+            fates = self
+                .choose(
+                    fates.into_iter().map(|(file, _)| file).collect(),
+                    &terms,
+                    facts,
+                )
+                .await;
+        }
+        fetcher
+            .left_bytes
+            .store(bytes_to_store(&fates), Ordering::Relaxed);
+
+        let (mut sets, mut deleted, mut left) = ([Vec::new(), Vec::new()], Vec::new(), Vec::new());
+        for (file, fate) in fates {
+            match fate {
+                Fate::Store { is_large } => sets[usize::from(is_large)].push(file),
+                Fate::Delete(permission) => deleted.push((file, permission)),
+                Fate::Leave(reason) => left.push((file, reason)),
+                Fate::Wait => {}
+            }
+        }
+        let (mut delivery, uploaded) = self
+            .upload(sets, &terms, facts.entries_left, &mut left)
+            .await?;
+        let expired =
+            self.folder.record.since.and_then(|since| {
+                Permission::by_time_limit(since, clock::wall(), terms.keep_seconds)
+            });
+        if let Some(permission) = expired {
+            deleted.extend(left.drain(..).map(|(file, _)| (file, permission)));
+        }
+        for (reason, files) in by_reason(
+            deleted
+                .iter()
+                .map(|(file, permission)| (file, permission.reason())),
+        ) {
+            let note = not_kept_note(
+                reason,
+                &Vec::from_iter(files.iter().map(|file| file.name.clone())),
+            );
+            // The other deletions are what the spec has asked for, so only the log names them.
+            let is_loss = [Permission::beaten(facts), expired]
+                .iter()
+                .flatten()
+                .any(|one| one.reason() == reason);
+            delivery.deleted.extend(is_loss.then(|| note.clone()));
+            self.messages.push(note);
+        }
+        delivery.left = self.notes_on(&left);
+        delivery.parts = self.folder.rank_parts().into_values().collect();
+        // An empty delivery says that a lost worker had nothing, or that nothing is left any more.
+        if self.folder.is_aside()
+            || facts.is_broken
+            || delivery != Delivery::new(self.writer.clone())
+        {
+            self.deliver(&delivery, uploaded).await?;
+        }
+        deleted
+            .iter()
+            .for_each(|(file, permission)| self.permits.add(file, *permission));
+        if !left.is_empty() {
+            self.folder.record.since.get_or_insert(clock::wall());
+        }
+        self.messages.extend(delivery.left);
+        Ok(())
+    }
+
+    /// The outputs without a permit.
+    pub async fn undecided(&self) -> Vec<Output> {
+        let folder = self.folder.clone();
+        let mut files = blocking(move || folder.list()).await;
+        files.retain(|file| !self.permits.cover(file));
+        files
+    }
+
+    /// For each reason, a note with the machine and the path of the files that stay.
+    pub fn notes_on(&self, left: &Refused) -> Vec<String> {
+        let note = |(reason, files): (&str, Vec<&Output>)| {
+            let paths: Vec<PathBuf> = files
+                .iter()
+                .map(|file| self.folder.path_aside(&file.path))
+                .collect();
+            let mut above = paths[0].ancestors().skip(1);
+            let common = above
+                .find(|above| paths.iter().all(|path| path.starts_with(above)))
+                .unwrap_or(&self.folder.aside);
+            let names =
+                Vec::from_iter(paths.iter().filter_map(|path| {
+                    Some(path.strip_prefix(common).ok()?.display().to_string())
+                }));
+            let (machine, common, names) =
+                (&self.outputs.machine, common.display(), list_names(&names));
+            let risk = if self.outputs.is_temporary {
+                "; the disk of this temporary worker may go with it"
+            } else {
+                ""
+            };
+            format!("not stored ({reason}{risk}), but left in {machine}:{common}: {names}")
+        };
+        let groups = by_reason(left.iter().map(|(file, reason)| (file, reason.as_str())));
+        groups
+            .into_iter()
+            .take(NOT_KEPT_NOTES_MAX)
+            .map(note)
+            .collect()
+    }
+
+    async fn choose(
+        &mut self,
+        files: Vec<Output>,
+        terms: &Terms,
+        facts: &AttemptFacts,
+    ) -> Vec<(Output, Fate)> {
+        let (record, terms, facts) = (self.folder.record.clone(), terms.clone(), facts.clone());
+        let (prefix, is_temporary) = (self.prefix(), self.outputs.is_temporary);
+        let choose = move || {
+            Rules {
+                record: &record,
+                terms: &terms,
+                facts: &facts,
+                prefix: &prefix,
+                is_temporary,
+            }
+            .choose(files)
+        };
+        let fates;
+        (fates, self.messages) = blocking(choose).await;
+        fates
+    }
+
+    /// Uploads the usual and the large files. Returns the delivery that is still to be made, and its files.
+    async fn upload(
+        &mut self,
+        sets: [Vec<Output>; 2],
+        terms: &Terms,
+        mut entries_left: usize,
+        left: &mut Refused,
+    ) -> Result<(Delivery, Vec<Output>), FetchError> {
+        let record = &self.folder.record;
+        let uploader = Uploader {
+            fetcher: self.outputs.fetcher.clone(),
+            prefix: self.prefix(),
+            secrets: (digest_of_secrets(&record.secrets) == record.secret_values)
+                .then(|| secrets_of(&record.secrets).into()),
+            blob_bytes_max: terms.blob_bytes_max,
+        };
+        let (mut delivery, mut uploaded, mut since) = (
+            Delivery::new(self.writer.clone()),
+            Vec::new(),
+            Instant::now(),
+        );
+        for (is_large, mut files) in [false, true].into_iter().zip(sets) {
+            let single = files.extract_if(.., |file| file.bytes <= terms.blob_bytes_max);
+            let single: Vec<Output> = single.take(ENTRIES_MAX.min(entries_left)).collect();
+            entries_left -= single.len();
+            for file in single {
+                match uploader
+                    .add_entry(&file, set_of(&mut delivery, is_large))
+                    .await?
+                {
+                    Ok(()) => uploaded.push(file),
+                    Err(reason) => left.push((file, reason)),
+                }
+                if since.elapsed() > PART_TIME {
+                    let part = std::mem::replace(&mut delivery, Delivery::new(self.writer.clone()));
+                    self.deliver(&part, std::mem::take(&mut uploaded)).await?;
+                    // The delivery has ended the reservation.
+                    ask_terms(
+                        &uploader.fetcher,
+                        &self.writer,
+                        uploader.fetcher.left_bytes.load(Ordering::Relaxed),
+                    )
+                    .await?;
+                    since = Instant::now();
+                }
+            }
+            if !files.is_empty() {
+                let refused = uploader
+                    .add_packed(files.clone(), set_of(&mut delivery, is_large))
+                    .await?;
+                let paths: BTreeSet<&PathBuf> =
+                    refused.iter().map(|(file, _)| &file.path).collect();
+                uploaded.extend(files.into_iter().filter(|file| !paths.contains(&file.path)));
+                left.extend(refused);
+            }
+        }
+        Ok((delivery, uploaded))
+    }
+
+    async fn deliver(&mut self, delivery: &Delivery, files: Vec<Output>) -> Result<(), FetchError> {
+        let receipt = deliver(&self.outputs.fetcher, delivery).await?;
+        files
+            .iter()
+            .for_each(|file| self.permits.add(file, Permission::delivered(&receipt)));
+        Ok(())
+    }
+
+    fn prefix(&self) -> String {
+        match self.writer.id.attempt.member() {
+            0 => String::new(),
+            member => format!("member-{member}/"),
+        }
+    }
+}
+
+fn set_of(delivery: &mut Delivery, is_large: bool) -> &mut FileSet {
+    if is_large {
+        &mut delivery.large
+    } else {
+        &mut delivery.usual
+    }
+}
+
+fn bytes_to_store(fates: &[(Output, Fate)]) -> u64 {
+    fates
+        .iter()
+        .filter(|(_, fate)| matches!(fate, Fate::Store { .. }))
+        .map(|(file, _)| file.bytes)
+        .sum()
+}
+
+fn by_reason<'a>(
+    files: impl Iterator<Item = (&'a Output, &'a str)>,
+) -> BTreeMap<&'a str, Vec<&'a Output>> {
+    let mut groups: BTreeMap<&str, Vec<&Output>> = BTreeMap::new();
+    files.for_each(|(file, reason)| groups.entry(reason).or_default().push(file));
+    groups
+}

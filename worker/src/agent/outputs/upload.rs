@@ -1,0 +1,161 @@
+//! Uploads outputs: a few files as one blob each, and many or huge files in the chunks of a manifest.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::outputs::{FileManifest, FileSet, ManifestFile, PackedFiles};
+use bonfire_launch::secrets::has_secret;
+use tokio::sync::mpsc;
+
+use super::blocking;
+use super::list::Output;
+use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
+
+/// Larger files are not searched for secrets: weights would contain a short secret by chance.
+const SEARCHED_BYTES_MAX: u64 = 16 << 20;
+/// Three chunks may be in memory at a time.
+const CHUNK_BYTES_MAX: u64 = 64 << 20;
+
+/// Files that stay on the worker, each with the reason.
+pub(super) type Refused = Vec<(Output, String)>;
+
+#[derive(Clone)]
+pub(super) struct Uploader {
+    pub fetcher: BlobFetcher,
+    /// The start of the names of the artifacts.
+    pub prefix: String,
+    /// `None` if the program has had secrets that this worker does not know.
+    pub secrets: Option<Arc<[String]>>,
+    pub blob_bytes_max: u64,
+}
+
+impl Uploader {
+    /// Uploads a file as one blob, and adds it to the set. The inner error says why the file must stay.
+    pub async fn add_entry(
+        &self,
+        file: &Output,
+        set: &mut FileSet,
+    ) -> Result<Result<(), String>, FetchError> {
+        let (uploader, read) = (self.clone(), file.clone());
+        let blob = match blocking(move || uploader.read(&read, |_| Ok(()))).await {
+            Ok(blob) => blob,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        self.fetcher.upload(blob.digest, &file.path).await?;
+        set.entries
+            .push((format!("{}{}", self.prefix, file.name), blob));
+        Ok(Ok(()))
+    }
+
+    /// Uploads files with a manifest, and adds that to the set. Reads the next chunk while one is sent.
+    pub async fn add_packed(
+        &self,
+        files: Vec<Output>,
+        set: &mut FileSet,
+    ) -> Result<Refused, FetchError> {
+        let ((sender, mut full_chunks), uploader) = (mpsc::channel(1), self.clone());
+        let packing = blocking(move || uploader.pack(files, &sender));
+        let sending = async move {
+            let mut chunks = Vec::new();
+            while let Some(chunk) = full_chunks.recv().await {
+                chunks.push(self.fetcher.upload_bytes(chunk).await?);
+            }
+            Ok::<_, FetchError>(chunks)
+        };
+        let ((files, refused), chunks) = tokio::join!(packing, sending);
+        let list = FileManifest {
+            chunks: chunks?,
+            files,
+        };
+        if !list.files.is_empty() {
+            let manifest = self.fetcher.upload_bytes(list.encode()).await?;
+            set.packed = Some(PackedFiles {
+                manifest,
+                files: list.files.len() as u32,
+                chunks: list.chunks,
+            });
+        }
+        Ok(refused)
+    }
+
+    fn pack(
+        &self,
+        files: Vec<Output>,
+        full_chunks: &mpsc::Sender<Vec<u8>>,
+    ) -> (Vec<ManifestFile>, Refused) {
+        let chunk_bytes = CHUNK_BYTES_MAX.min(self.blob_bytes_max) as usize;
+        let (mut chunk, mut position) = (Vec::new(), 0);
+        let (mut listed, mut refused) = (Vec::new(), Vec::new());
+        // The channel closes if an upload fails. The caller then drops the result.
+        for file in files.into_iter().take_while(|_| !full_chunks.is_closed()) {
+            let offset = position;
+            let append = |bytes: &[u8]| {
+                position += bytes.len() as u64;
+                chunk.extend_from_slice(bytes);
+                while chunk.len() >= chunk_bytes {
+                    let rest = chunk.split_off(chunk_bytes);
+                    full_chunks
+                        .blocking_send(std::mem::replace(&mut chunk, rest))
+                        .map_err(io::Error::other)?;
+                }
+                Ok(())
+            };
+            match self.read(&file, append) {
+                Ok(content) => listed.push(ManifestFile {
+                    name: format!("{}{}", self.prefix, file.name),
+                    content,
+                    offset,
+                }),
+                Err(reason) => refused.push((file, reason)),
+            }
+        }
+        if !chunk.is_empty() {
+            let _ = full_chunks.blocking_send(chunk);
+        }
+        (listed, refused)
+    }
+
+    /// Passes the bytes of a file to `take`, and returns their digest. No byte of a file with a secret is passed on.
+    fn read(
+        &self,
+        file: &Output,
+        mut take: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<BlobRef, String> {
+        let unreadable = |error: io::Error| format!("cannot be read: {error}");
+        let mut opened = File::open(&file.path).map_err(unreadable)?;
+        let (mut hasher, mut piece) = (blake3::Hasher::new(), Vec::new());
+        while opened
+            .by_ref()
+            .take(SEARCHED_BYTES_MAX)
+            .read_to_end(&mut piece)
+            .map_err(unreadable)?
+            > 0
+        {
+            match self.secrets.as_deref() {
+                _ if file.bytes > SEARCHED_BYTES_MAX => {}
+                Some([]) => {}
+                Some(secrets) if !has_secret(&String::from_utf8_lossy(&piece), secrets) => {}
+                Some(_) => return Err("contains a secret".to_owned()),
+                None => {
+                    return Err(
+                        "may contain a secret that the worker has had before its restart"
+                            .to_owned(),
+                    );
+                }
+            }
+            hasher.update(&piece);
+            take(&piece).map_err(unreadable)?;
+            // A worker that leaves waits as long as this number grows.
+            self.fetcher.sent_bytes.fetch_add(1, Ordering::Relaxed);
+            piece.clear();
+        }
+        Ok(BlobRef {
+            digest: Digest(*hasher.finalize().as_bytes()),
+            bytes: hasher.count(),
+        })
+    }
+}

@@ -1,1 +1,0 @@
-../../../../../python/bonfire/__init__.py

@@ -1,1 +1,0 @@
-../../../../../python/bonfire/_tar.py

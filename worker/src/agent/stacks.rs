@@ -1,0 +1,172 @@
+//! Collects the stacks of a program's Python processes while they keep running: with `py-spy`, or else with Python's `faulthandler`.
+
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use bonfire_domain::stacks::ProcessStack;
+use bonfire_launch::secrets::redact;
+use nix::sys::signal::Signal;
+use serde::Deserialize;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::machine::process::details::{is_python, open_files, words_of};
+use crate::machine::process::tree;
+
+/// The start of the name of the file that `sitecustomize.py` opens. The id of the process follows.
+const FILE_PREFIX: &str = "bonfire-stacks-";
+/// Maximum time for each of the two ways.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The stacks are complete if nothing was added to them for this long.
+const QUIET: Duration = Duration::from_millis(50);
+const PROCESSES_MAX: usize = 256;
+const STACK_BYTES_MAX: u64 = 1 << 20;
+const COMMAND_CHARS_MAX: usize = 120;
+const NO_STACK: &str = "no stack: the process does not answer, or does not use the PYTHONPATH of the trial; install py-spy on the worker";
+
+/// A thread, as `py-spy dump --json` describes it.
+#[derive(Debug, Default, Deserialize)]
+struct Thread {
+    thread_name: Option<String>,
+    /// The innermost call comes first.
+    frames: Vec<Frame>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Frame {
+    name: String,
+    filename: String,
+    line: i64,
+}
+
+/// The stacks of those processes that run Python. `work`: their working directory, which differs between the members of an attempt.
+pub async fn collect_stacks(pids: Vec<u32>, work: &Path, secrets: &[String]) -> Vec<ProcessStack> {
+    let mut tasks = JoinSet::new();
+    let with_file = pids.into_iter().map(|pid| (pid, stack_file(pid)));
+    let python = with_file.filter(|(pid, file)| file.is_some() || is_python(*pid));
+    for (pid, file) in python.take(PROCESSES_MAX) {
+        tasks.spawn(async move { (pid, threads_of(pid, file).await) });
+    }
+    let mut found = tasks.join_all().await;
+    found.sort_by_key(|(pid, _)| *pid);
+    let describe = |(pid, threads): (u32, Option<Vec<Thread>>)| {
+        let stack = threads.map_or_else(|| NO_STACK.to_owned(), |threads| text(&threads, work));
+        let command = redact(&words_of(pid, "cmdline").join(" "), secrets);
+        let environment = words_of(pid, "environ");
+        let rank = environment.iter().find_map(|v| v.strip_prefix("RANK="));
+        ProcessStack {
+            pid,
+            rank: rank.and_then(|rank| rank.parse().ok()),
+            command: command
+                .replace('\n', " ")
+                .chars()
+                .take(COMMAND_CHARS_MAX)
+                .collect(),
+            stack: redact(&stack, secrets),
+        }
+    };
+    found.into_iter().map(describe).collect()
+}
+
+/// The open file to which a process writes its stacks. A forked process also has the files of its ancestors.
+fn stack_file(pid: u32) -> Option<PathBuf> {
+    let name = format!("/{FILE_PREFIX}{pid} (deleted)");
+    let found = open_files(pid).find(|(_, to)| to.to_string_lossy().ends_with(&name));
+    found.map(|(link, _)| link)
+}
+
+async fn threads_of(pid: u32, file: Option<PathBuf>) -> Option<Vec<Thread>> {
+    match timeout(TIMEOUT, ask_py_spy(pid)).await {
+        Ok(Some(threads)) => Some(threads),
+        // It is not installed, or may not read other processes.
+        _ => timeout(TIMEOUT, ask_process(pid, &file?)).await.ok()?,
+    }
+}
+
+async fn ask_py_spy(pid: u32) -> Option<Vec<Thread>> {
+    let mut command = tokio::process::Command::new("py-spy");
+    command.args(["dump", "--nonblocking", "--json", "--pid", &pid.to_string()]);
+    let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
+    let mut threads: Vec<Thread> = serde_json::from_slice(&output.await.ok()?.stdout).ok()?;
+    threads.reverse(); // both ways list the newest thread first
+    Some(threads).filter(|threads| !threads.is_empty())
+}
+
+async fn ask_process(pid: u32, file: &Path) -> Option<Vec<Thread>> {
+    let mut file = File::open(file).ok()?;
+    file.seek(SeekFrom::End(0)).ok()?;
+    tree::send(pid, Signal::SIGURG);
+    let (mut file, mut bytes) = (file.take(STACK_BYTES_MAX), Vec::new());
+    loop {
+        tokio::time::sleep(QUIET).await;
+        if file.read_to_end(&mut bytes).ok()? == 0 && bytes.ends_with(b"\n") {
+            return Some(parse(&String::from_utf8_lossy(&bytes)));
+        }
+    }
+}
+
+/// Parses what `faulthandler` has written.
+fn parse(dump: &str) -> Vec<Thread> {
+    let frame = |line: &str| {
+        let (filename, rest) = line.strip_prefix("  File \"")?.rsplit_once("\", line ")?;
+        let (line, name) = rest.split_once(" in ")?;
+        Some(Frame {
+            name: name.to_owned(),
+            filename: filename.to_owned(),
+            line: line.parse().unwrap_or(0),
+        })
+    };
+    let thread = |text: &str| Thread {
+        thread_name: None,
+        frames: text.lines().filter_map(frame).collect(),
+    };
+    dump.rsplit("\n\n").map(thread).collect()
+}
+
+fn text(threads: &[Thread], work: &Path) -> String {
+    let mut text = String::new();
+    let threads = threads.iter().filter(|thread| !thread.frames.is_empty());
+    for (number, thread) in (1..).zip(threads) {
+        let name = thread.thread_name.clone();
+        text += &format!("thread {}:\n", name.unwrap_or_else(|| format!("{number}")));
+        for Frame {
+            name,
+            filename,
+            line,
+        } in &thread.frames
+        {
+            let file = Path::new(filename);
+            let file = file.strip_prefix(work).unwrap_or(file).display();
+            text += &format!("  {name} ({file}:{line})\n");
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stacks_have_neither_ids_nor_the_folder_of_the_attempt() {
+        let dump = "\
+Thread 0x00007f01 [reader] (most recent call first):
+  File \"/usr/lib/python3/queue.py\", line 171 in get
+
+Current thread 0x00007f02 (most recent call first):
+  File \"/spool/1-0-1/src/a.py\", line 3 in wait
+  File \"/spool/1-0-1/train.py\", line 9 in <module>
+";
+        let expected = "\
+thread 1:
+  wait (src/a.py:3)
+  <module> (train.py:9)
+thread 2:
+  get (/usr/lib/python3/queue.py:171)
+";
+        assert_eq!(text(&parse(dump), Path::new("/spool/1-0-1")), expected);
+    }
+}
