@@ -33,7 +33,7 @@ part() { # NAME COMMAND...
 }
 
 left_out() {
-  printf '\nleft out: these Python tests, which take long, or need PyTorch, a browser, databases or containers\n'
+  printf '\nleft out: the crates in rust/, and these Python tests, which take long, or need PyTorch, a browser, databases or containers\n'
   for folder in tests/python/*/; do
     names="$(find "$folder" -name 'test_*.py' | sort | grep -vxFf tests/python/core.txt | sed 's/.*test_//; s/.py$//' | xargs)" || true
     [ -z "$names" ] || fold --spaces --width 110 <<<"$(basename "$folder"): $names" | sed '1s/^/  /; 2,$s/^/      /'
@@ -72,6 +72,8 @@ status=0
 part "Rust tests" nextest --workspace --tests --no-fail-fast || status=$?
 
 if [ "$scope" = all ]; then
+  part "building rust/" scripts/rust-crates.sh build --all-targets
+  part "tests of rust/" scripts/rust-crates.sh test --quiet || status=$?
   export BONFIRE_TORCH="${BONFIRE_TORCH:-$CARGO_TARGET_DIR/torch}"
   tests=(tests/python)
 else

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from support.paths import ROOT
+
 NAMESPACE = ["unshare", "--map-root-user", "--mount", "sh", "-c"]
 
 
@@ -23,6 +25,14 @@ def torch_python() -> Path:
     if not os.environ.get("BONFIRE_TORCH") or not python.exists():
         pytest.skip("PyTorch is not installed: BONFIRE_TORCH must name the folder that scripts/pytorch.sh prints")
     return python
+
+
+def rust_programs() -> Path:
+    """The folder with the binaries of examples/burn and rust/variants."""
+    folder = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "rust/debug").absolute()
+    if not (folder / "variants").exists():
+        pytest.skip("the burn example is not built: run scripts/rust-crates.sh build")
+    return folder
 
 
 def mounts() -> None:

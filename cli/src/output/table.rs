@@ -3,7 +3,7 @@
 mod best;
 
 use bonfire_client::text;
-use bonfire_domain::placement::{GpuSupport, PROGRAMS, PYTHON, is_gpu_label};
+use bonfire_domain::placement::{GpuSupport, PLATFORM, PROGRAMS, PYTHON, is_gpu_label};
 use bonfire_domain::view::{
     CheckpointDocument, DatasetDocument, SweepDocument, SweepRow, TrialRow, WorkerDocument,
 };
@@ -302,7 +302,7 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
             .labels
             .iter()
             .filter(|(key, value)| (key.as_str(), value.as_str()) != (PROGRAMS, "yes"))
-            .filter(|(key, _)| !is_gpu_label(key) && key.as_str() != PYTHON);
+            .filter(|(key, _)| !is_gpu_label(key) && ![PYTHON, PLATFORM].contains(&key.as_str()));
         let labels: Vec<String> = labels.map(|(k, v)| format!("{k}={v}")).collect();
         labels.join(" ")
     };

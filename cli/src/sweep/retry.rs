@@ -176,6 +176,10 @@ fn changes(old: &Program, new: &Program) -> Vec<&'static str> {
             "checkpoint.files",
             old.checkpoint_files != new.checkpoint_files,
         ),
+        (
+            "checkpoint.every",
+            old.checkpoint_every != new.checkpoint_every,
+        ),
         ("setup", old.setup != new.setup),
         ("workdir", old.workdir != new.workdir),
         ("data.stream", old.streams != new.streams),

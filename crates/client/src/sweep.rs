@@ -1,6 +1,7 @@
 //! Sweeps: from the file of a spec to its submission, and the progress of one that runs.
 
 pub mod baseline;
+mod build;
 pub mod cut;
 pub mod data_files;
 pub mod files;

@@ -41,9 +41,9 @@ impl fmt::Display for Member {
 
 /// The identity of this member. A new one is created for each attempt.
 pub struct Identity {
-    key: String,
+    pub(crate) key: String,
     /// The certificate and its private key, if the fleet uses encryption.
-    certificate: Option<(CertificateDer<'static>, PrivateKeyDer<'static>)>,
+    pub(crate) certificate: Option<(CertificateDer<'static>, PrivateKeyDer<'static>)>,
 }
 
 impl Identity {
@@ -105,6 +105,6 @@ impl Identity {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -79,6 +79,11 @@ const KNOWN: &[Ability] = &[
         is_needed: Spec::splits_small_categories,
         lack: "grow trees with train.small_categories: upgrade them, or set it to false",
     },
+    Ability {
+        name: "rust-programs",
+        is_needed: Spec::has_settings_for_rust,
+        lack: "run a command with build, train.virtual_shards or checkpoint.every: upgrade them",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 

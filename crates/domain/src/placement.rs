@@ -21,7 +21,7 @@ use crate::id::{SlotId, WorkerId};
 use crate::numerics;
 use crate::order::{SlotInfo, WorkerInfo};
 use crate::select::DEPLOYMENT;
-use crate::spec::{EngineSpec, ModelSpec, Spec};
+use crate::spec::{EngineSpec, ModelSpec, Platform, Spec};
 use room::{Free, Kind, Rules, kinds, lack_of_device, members_in_memory};
 
 pub use gpu::{
@@ -38,6 +38,9 @@ pub const PROGRAMS: &str = "programs";
 
 /// Label with the version of a worker's `python3`, such as `3.12`. A pickled function only runs with the version that has pickled it.
 pub const PYTHON: &str = "python3";
+
+/// Label with a worker's [`Platform`].
+pub const PLATFORM: &str = "programs.platform";
 
 /// The label of workers that were built with LibTorch.
 pub const TORCH: &str = "torch";
@@ -425,6 +428,14 @@ fn check_worker_fit(
     let is_yes = |label: &str| labels.get(label).is_some_and(|value| value == "yes");
     if spec.program.is_some() && !is_yes(PROGRAMS) {
         return Err(Skip::NoWorkerForPrograms);
+    }
+    // The workers of a pool have no such label before they start.
+    if let Some(needed) = spec.build().and_then(|build| build.platform.as_ref())
+        && let Some(found) = labels.get(PLATFORM)
+        && !needed.runs_on(&Platform::parse(found))
+    {
+        let (needed, found) = (needed.to_string(), found.clone());
+        return Err(Skip::NoWorkerWithPlatform { needed, found });
     }
     if spec.train.engine == EngineSpec::Torch && !is_yes(TORCH) {
         return Err(Skip::NoWorkerWithTorch);

@@ -41,6 +41,10 @@ const KNOWN: &[Setting] = &[
         spec.resources.gpu_memory.is_some()
     }),
     ("resources.gpu_numbers", |spec| spec.resources.gpu_numbers),
+    (
+        "build, train.virtual_shards or checkpoint.every of a command",
+        Spec::has_settings_for_rust,
+    ),
 ];
 
 /// The names of all of them.

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bonfire_spec::dataset::InputShape;
 use bonfire_spec::spec::ModelSpec;
-use burn::module::Module;
+use burn::module::{Module, ModuleMapper, Param};
 use burn::tensor::{Device, Tensor};
 
 use crate::device::half::Rounded;
@@ -20,7 +20,7 @@ use crate::train::trainer::{GradientTrainer, TrainerConfig};
 
 /// A model of your own. Call [`register`] to make it available to specs with `model: { kind: custom, name: NAME }`.
 ///
-/// Layers whose state changes during training, such as burn's `BatchNorm`, are refused. `LayerNorm` and `GroupNorm` work.
+/// Layers whose state changes during training, such as burn's `BatchNorm`, are refused. `LayerNorm`, `GroupNorm` and frozen layers work.
 pub trait Model: Module + 'static {
     /// `Tensor<2>` for tables and images, `Tensor<2, Int>` for text.
     type Input: NetInput;
@@ -77,6 +77,7 @@ impl About<'_> {
 impl<M: Model> Net for M {
     type Input = M::Input;
     const ROUNDED: Rounded = Rounded::All;
+    const UPDATES_BUFFERS: bool = false;
 
     fn forward(&self, input: M::Input, _: &mut Pass) -> Tensor<2> {
         Model::forward(self, input)
@@ -146,15 +147,33 @@ fn build<M: Model>(
         options,
     };
     // Checks for errors first. This instance is cheap, because layers draw their weights only when they are used.
-    M::new(&about, &device).map_err(refuse)?;
+    if has_running_state(&M::new(&about, &device).map_err(refuse)?) {
+        return Err(refuse(
+            "it has layers such as BatchNorm, whose running statistics workers cannot share: use LayerNorm or GroupNorm, or the crate bonfire-burn".to_owned(),
+        ));
+    }
     let init = |device: &Device| {
         M::new(&about, device).expect("it was built with the same arguments before")
     };
-    let trainer = build_trainer(config, loss_function, device, init)?;
-    match trainer.statistics() {
-        0 => Ok(trainer),
-        _ => Err(refuse(
-            "it has layers such as BatchNorm, whose running statistics workers cannot share: use LayerNorm or GroupNorm".to_owned(),
-        )),
+    build_trainer(config, loss_function, device, init)
+}
+
+/// Running statistics look like frozen weights, but only statistics are shared between clones. So this gives the tensors of a clone other
+/// sizes, and looks whether the next clone has these sizes. A model with statistics is useless afterwards.
+fn has_running_state(model: &impl Module) -> bool {
+    struct Resize(Vec<usize>);
+    impl ModuleMapper for Resize {
+        fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
+            let size = param.lazy_shape().num_elements();
+            self.0.push(size);
+            let shape = [if size == 1 { 2 } else { 1 }; D];
+            Param::initialized(param.id, Tensor::empty(shape, &param.lazy_device()))
+        }
     }
+    let [before, after] = [(); 2].map(|()| {
+        let mut sizes = Resize(Vec::new());
+        model.clone().map(&mut sizes);
+        sizes.0
+    });
+    before != after
 }

@@ -9,7 +9,7 @@ use bonfire_spec::dataset::{InputShape, OutputShape};
 use bonfire_spec::spec::{Activation, DeviceSpec, Millis, ModelSpec, Norm};
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 use burn::module::Module;
-use burn::nn::{Linear, LinearConfig};
+use burn::nn::{BatchNorm, BatchNormConfig, Linear, LinearConfig};
 use burn::tensor::{Device, Tensor};
 
 use crate::support::{Toy, classes, every_model, lock_training, mlp, saved, toy};
@@ -258,4 +258,58 @@ fn custom_models_with_another_number_of_outputs_are_refused() {
         error.contains("outputs is 3, but this data needs 2"),
         "{error}"
     );
+}
+
+#[derive(Module, Debug)]
+struct Frozen {
+    frozen: Linear,
+    norm: Option<BatchNorm>,
+    output: Linear,
+}
+
+impl Model for Frozen {
+    type Input = Tensor<2>;
+
+    fn new(about: &About<'_>, device: &Device) -> Result<Frozen, String> {
+        Ok(Frozen {
+            frozen: LinearConfig::new(about.inputs(), 5).init(device).no_grad(),
+            norm: about
+                .option("norm", false)?
+                .then(|| BatchNormConfig::new(5).init(device)),
+            output: LinearConfig::new(5, about.outputs).init(device),
+        })
+    }
+
+    fn forward(&self, input: Tensor<2>) -> Tensor<2> {
+        self.output.forward(self.frozen.forward(input))
+    }
+}
+
+#[test]
+fn custom_models_may_have_frozen_layers_but_no_running_statistics() {
+    let _lock = lock_training();
+    register::<Frozen>("frozen");
+    let [plain, with_norm] = ["false", "true"].map(|norm| {
+        let model = ModelSpec::Custom {
+            name: "frozen".to_owned(),
+            options: [("norm".to_owned(), norm.to_owned())].into(),
+        };
+        toy(model, InputShape::Features(4), classes(3), 8)
+    });
+    let error = build(&with_norm.config()).err().unwrap().to_string();
+    assert!(error.contains("BatchNorm"), "{error}");
+
+    let mut trainer = plain.build();
+    let before = saved(&mut *trainer);
+    plain.train(&mut *trainer, 0..3, 2);
+    let after = saved(&mut *trainer);
+    let mut resumed = plain.build();
+    resumed.load(&after).unwrap();
+    assert_eq!(resumed.checksum(), trainer.checksum());
+    let [before, after] =
+        [&before, &after].map(|one| safetensors::SafeTensors::deserialize(&one.weights).unwrap());
+    for (name, stays) in [("frozen.weight", true), ("output.weight", false)] {
+        let is_same = before.tensor(name).unwrap() == after.tensor(name).unwrap();
+        assert_eq!(is_same, stays, "{name}");
+    }
 }

@@ -23,15 +23,10 @@ impl SourceFile {
 }
 
 /// Folders without files written by hand.
-const SKIPPED: &[&str] = &[
-    ".git",
-    "target",
-    "dist",
-    "bonfire-data",
-    ".out",
-    "configs/data",
-    "shared",
-];
+const SKIPPED: &[&str] = &[".git", "dist", ".out", "configs/data", "shared"];
+
+/// The same in any folder, such as that of an example.
+const SKIPPED_NAMES: [&str; 2] = ["target", "bonfire-data"];
 
 /// The repository's root.
 pub fn root() -> PathBuf {
@@ -49,7 +44,9 @@ pub fn files() -> Vec<SourceFile> {
             let path = folder.join(entry.file_name());
             let name = path.to_string_lossy().into_owned();
             let kind = entry.file_type().unwrap();
-            if SKIPPED.contains(&name.as_str()) {
+            if SKIPPED.contains(&name.as_str())
+                || SKIPPED_NAMES.iter().any(|last| path.ends_with(last))
+            {
                 continue; // `.git` is a file where a checkout has its repository elsewhere
             }
             if kind.is_dir() {

@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 
 use bonfire_domain::WorkerId;
 use bonfire_domain::order::{SlotInfo, WorkerInfo};
-use bonfire_domain::placement::{CPU, PROGRAMS, PYTHON, TORCH, model_label};
+use bonfire_domain::placement::{CPU, PLATFORM, PROGRAMS, PYTHON, TORCH, model_label};
+use bonfire_domain::spec::Platform;
 
 use crate::config::WorkerConfig;
 use crate::gpus::{self, Gpu};
@@ -24,6 +25,8 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
     if config.programs {
         static VERSION: LazyLock<Option<String>> = LazyLock::new(python_version);
         labels.extend(VERSION.clone().map(|version| (PYTHON.to_owned(), version)));
+        static OWN: LazyLock<Platform> = LazyLock::new(platform);
+        labels.insert(PLATFORM.to_owned(), OWN.to_string());
     }
     labels.extend(config.labels.clone());
     let runs_programs = if config.programs { "yes" } else { "no" };
@@ -57,6 +60,17 @@ fn cpu_slots(config: &WorkerConfig) -> u16 {
         .slots
         .unwrap_or_else(|| u16::try_from(cores()).unwrap_or(u16::MAX))
         .max(1)
+}
+
+fn platform() -> Platform {
+    let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output();
+    let text = output
+        .ok()
+        .and_then(|output| String::from_utf8(output.stdout).ok());
+    Platform {
+        architecture: std::env::consts::ARCH.to_owned(),
+        glibc: text.and_then(|text| Platform::parse_version(text.strip_prefix("glibc ")?)),
+    }
 }
 
 /// The version of `python3` without its last part, such as `3.12`.

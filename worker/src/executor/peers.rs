@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bonfire_collective::{Group, GroupError, Identity, Member};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::Peer;
-use bonfire_launch::ports;
+use bonfire_launch::ports::{self, PortClaim};
 
 use super::trial::Trial;
 use crate::machine::remedy;
@@ -30,10 +30,9 @@ pub(super) fn listen(
     trial: &Trial<'_>,
     member: &MemberInfo,
     key: &str,
-) -> Result<TcpListener, AttemptEnd> {
-    // The listener stays open, so the port needs no claim.
+) -> Result<(TcpListener, PortClaim), AttemptEnd> {
     let listener = ports::listen(member.ports, |port| bind(&member.host, port));
-    let bound = listener.and_then(|(listener, _)| Ok((listener.local_addr()?.port(), listener)));
+    let bound = listener.and_then(|listener| Ok((listener.0.local_addr()?.port(), listener)));
     let (port, listener) =
         bound.map_err(|e: io::Error| failed(Failure::Io, format!("cannot open a port: {e}")))?;
     let host = match member.host.contains(':') {

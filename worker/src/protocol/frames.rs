@@ -96,6 +96,8 @@ pub struct LocalProgram {
     pub threads: usize,
     /// Environment variables that select the program's GPUs.
     pub gpu_variables: Vec<(String, String)>,
+    /// For a program with `build`: the variables with which built-in models use its first GPU.
+    pub kernel_variables: Vec<(String, String)>,
     /// Environment variables for MLflow's client.
     pub mlflow_variables: Vec<(String, String)>,
     /// Its GPUs, such as `cuda:0`.

@@ -67,6 +67,16 @@ pub fn root_of(folder: &Path, program: &Program) -> PathBuf {
     highest.unwrap_or(folder)
 }
 
+/// The path of `build.product` in the archive.
+pub fn product_of(folder: &Path, program: &Program) -> Option<PathBuf> {
+    let product = &program.build.as_ref()?.product;
+    Some(target_of(
+        &root_of(folder, program),
+        &canonical(folder),
+        product,
+    ))
+}
+
 /// The absolute path without links, if it exists.
 fn canonical(path: &Path) -> PathBuf {
     let path = Path::new(".").join(path);
@@ -105,19 +115,37 @@ impl Files {
         };
         for (i, entry) in program.files.iter().enumerate() {
             files
-                .add(&folder.join(entry), i, without_hidden)
+                .add(
+                    &folder.join(entry),
+                    i,
+                    without_hidden,
+                    program.build.is_some(),
+                )
                 .map_err(|text| (Some(i), text))?;
         }
         if let Some(image) = program.local_image() {
             files.all.remove(&target_of(&files.root, &folder, image));
         }
         files.all.retain(|path, _| files.left_over.keeps(path));
+        // The product need not exist before the build.
+        if let Some((build, sent)) = program.build.as_ref().zip(product_of(&folder, program)) {
+            let source = folder.join(&build.product);
+            if let Some(found) = fs::metadata(&source).ok().filter(fs::Metadata::is_file) {
+                files.all.insert(sent, (source, found.len()));
+            }
+        }
         files.check_size().map_err(|text| (None, text))?;
         Ok(files)
     }
 
-    /// Adds the entry with this number. `top`: its path on disk.
-    fn add(&mut self, top: &Path, number: usize, without_hidden: bool) -> Result<(), String> {
+    /// Adds the entry with this number. `top`: its path on disk. `without_caches`: leaves out folders such as Cargo's `target`.
+    fn add(
+        &mut self,
+        top: &Path,
+        number: usize,
+        without_hidden: bool,
+        without_caches: bool,
+    ) -> Result<(), String> {
         if !top.exists() {
             return Err("there is no such file or folder".to_owned());
         }
@@ -160,6 +188,7 @@ impl Files {
             .filter_entry(move |entry| {
                 entry.depth() == 0
                     || !(is_excluded(entry.path())
+                        || (without_caches && entry.path().join("CACHEDIR.TAG").exists())
                         || is_data(entry.path())
                         || is_private(entry.path()))
             });

@@ -9,9 +9,9 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::{Problem, Program};
 
 use crate::dataset::import::interrupted;
-use crate::sweep::files::{Files, IGNORE_FILE, is_environment, root_of};
-use crate::sweep::left_out;
+use crate::sweep::files::{Files, IGNORE_FILE, is_environment, product_of, root_of};
 use crate::sweep::spec_file::SpecFile;
+use crate::sweep::{build, left_out};
 use crate::{Client, Error};
 
 /// Maximum number of warnings about files that are left out.
@@ -46,6 +46,18 @@ pub fn use_environment(folder: &Path, program: &mut Program) -> Option<PathBuf> 
     found
 }
 
+/// Lets the command name `build.product` as the spec does, also if the product gets another path in the working directory.
+pub fn use_product(folder: &Path, program: &mut Program) {
+    let Some((build, sent)) = program.build.as_ref().zip(product_of(folder, program)) else {
+        return;
+    };
+    for argument in program.command.iter_mut().chain(&mut program.serve) {
+        if *argument == build.product {
+            *argument = Path::new(".").join(&sent).display().to_string();
+        }
+    }
+}
+
 /// Checks that the files can be uploaded, and contain the script that the command starts.
 ///
 /// # Errors
@@ -59,8 +71,10 @@ pub fn check(file: &SpecFile) -> Result<(), Error> {
     if let Some(image) = image_to_upload(file).filter(|image| !image.is_file()) {
         return problem("image", format!("there is no file {}", image.display()));
     }
-    // `setup` may create the script.
+    // `build` and `setup` may create the script.
+    let product = product_of(file.folder(), program);
     let Some(script) = script_of(&program.command)
+        .filter(|script| Some(script) != product.as_ref())
         .filter(|script| program.setup.is_none() && !files.contains(script))
     else {
         return Ok(());
@@ -182,7 +196,7 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
 /// The program of a spec, with the values of this shell's variables, and with its files and image in the fleet.
 ///
 /// # Errors
-/// A variable is not set, files cannot be read, the fleet cannot store them, Ctrl-C.
+/// A variable is not set, the build fails, files cannot be read, the fleet cannot store them, Ctrl-C.
 pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Program>>, Error> {
     let Some(program) = &file.spec.program else {
         return Ok(None);
@@ -190,6 +204,10 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
     let (mut program, problems) = with_shell(program);
     if !problems.is_empty() {
         return Err(file.problems(problems));
+    }
+    if let Some(written) = &mut program.build {
+        written.platform = build::run(client, file, written).await?;
+        check(file)?; // the command may name another file that the build has made
     }
     let files = file.program_files()?;
     if !files.is_empty() {

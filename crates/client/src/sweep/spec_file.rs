@@ -74,6 +74,9 @@ impl SpecFile {
             .program
             .as_mut()
             .and_then(|found| program::use_environment(folder, found));
+        if let Some(found) = &mut spec.program {
+            program::use_product(folder, found);
+        }
         let data = spec.data.as_ref();
         let find = |key: &str, written: Option<&String>| {
             let source = written.map_or(Ok(SpecRows::None), |written| find_source(&path, written));

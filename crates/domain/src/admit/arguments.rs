@@ -1,12 +1,29 @@
-//! Warns about options in `command` that lose their value in trials without a conditional parameter.
+//! Warns about probable mistakes in `command`.
 
 use bonfire_search::{Condition, Parameter};
 
 use crate::spec::{Piece, Problem, Spec, parameter_names, pieces};
 
+pub fn argument_warnings(spec: &Spec) -> Vec<Problem> {
+    let mut warnings = options_without_value(spec);
+    warnings.extend(cargo_run(spec));
+    warnings
+}
+
+fn cargo_run(spec: &Spec) -> Option<Problem> {
+    let command = spec.program.as_ref()?.command.iter();
+    let words = command.flat_map(|argument| argument.split_whitespace());
+    let mut after = words
+        .skip_while(|word| word.rsplit('/').next() != Some("cargo"))
+        .skip(1);
+    let subcommand = after.find(|word| !word.starts_with(['+', '-']))?;
+    let message = "cargo run compiles the program again for each trial, and needs Rust on each worker: write build: { command: cargo build --release, product: target/release/NAME } and command: [target/release/NAME]";
+    matches!(subcommand, "run" | "r").then(|| Problem::at_path("command", message))
+}
+
 /// An argument that names an absent parameter is left out. If it is the value of the option before it, that option stays, and takes the
 /// next argument for its value.
-pub fn argument_warnings(spec: &Spec) -> Vec<Problem> {
+fn options_without_value(spec: &Spec) -> Vec<Problem> {
     let (Some(program), Some(search)) = (&spec.program, &spec.search) else {
         return Vec::new();
     };

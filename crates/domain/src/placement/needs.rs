@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{is_server, trains_on_gpu};
 use crate::ability::Abilities;
-use crate::spec::{DeviceSpec, EngineSpec, ModelSpec, Precision, Spec};
+use crate::spec::{DeviceSpec, EngineSpec, ModelSpec, Platform, Precision, Spec};
 
 /// Specs with equal needs can use the same slots, and have the same claim to them. So if one finds no slot, the others find none either.
 ///
@@ -25,6 +25,7 @@ pub struct Needs {
     abilities: Abilities,
     is_program: bool,
     has_image: bool,
+    platform: Option<Platform>,
     custom_model: Option<String>,
     uses_torch: bool,
     trains_on_gpu: bool,
@@ -55,6 +56,7 @@ impl Needs {
             abilities: Abilities::needed_by(spec),
             is_program: spec.program.is_some(),
             has_image: spec.has_image(),
+            platform: spec.build().and_then(|build| build.platform.clone()),
             custom_model: match &spec.model {
                 ModelSpec::Custom { name, .. } => Some(name.clone()),
                 _ => None,

@@ -43,6 +43,10 @@ pub enum Skip {
     NoWorkerWithAll { needs: BTreeSet<String> },
     #[error("no worker was built with LibTorch (train.engine: torch)")]
     NoWorkerWithTorch,
+    #[error(
+        "build.product needs {needed}, but a worker has {found}: build on a machine like the workers, or cross-compile for them"
+    )]
+    NoWorkerWithPlatform { needed: String, found: String },
     #[error("workers of an earlier version cannot {lack}")]
     NoWorkerWithAbility { lack: &'static str },
     #[error("the jobs of the free workers end before a trial could save its work")]

@@ -324,9 +324,9 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         let message = "is only for your own programs; built-in models read data.dataset";
         sink.push(root.position_of(path), path, message);
     }
-    if is_set("workdir") {
+    for path in ["workdir", "build"].into_iter().filter(|path| is_set(path)) {
         let message = "is only for your own programs: add a command, or remove it";
-        sink.push(root.position_of("workdir"), "workdir", message);
+        sink.push(root.position_of(path), path, message);
     }
     if spec.is_external() {
         return external::complete(root, spec, sink);

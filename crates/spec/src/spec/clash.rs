@@ -46,7 +46,7 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
             }
         }
         _ => {
-            if spec.data.is_none() && spec.virtual_shards() > 1 {
+            if spec.data.is_none() && spec.program.is_none() && spec.virtual_shards() > 1 {
                 let message = "the noop model has no batches to divide into virtual shards";
                 found.push(Clash::new(&["train.virtual_shards"], message));
             }
@@ -272,7 +272,7 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
         let message = "must be a single number for the noop model";
         push(&["resources.workers"], message.to_owned());
     }
-    if !is_program && spec.data.is_some() && u32::from(workers) > shards {
+    if (is_program || spec.data.is_some()) && u32::from(workers) > shards {
         let message =
             format!("need at least {workers} virtual shards, one per worker; found {shards}");
         push(&["resources.workers", "train.virtual_shards"], message);

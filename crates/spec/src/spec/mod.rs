@@ -87,8 +87,8 @@ pub use pretrained::{PretrainedSpec, TrainedPart};
 pub(crate) use probe::{candidates, meet_conditions};
 pub use problem::{Pos, Problem, render_problems};
 pub use program::{
-    EPOCHS, FileSource, Piece, PrintedMetrics, Program, RESUME, Workdir, parameter_names, pieces,
-    prefix_of_all,
+    Build, EPOCHS, FileSource, Piece, Platform, PrintedMetrics, Program, RESUME, Workdir,
+    parameter_names, pieces, prefix_of_all,
 };
 pub use schema::json_schema;
 pub use shards::{LARGE_MODEL_PARAMETERS, normalisation_notice};

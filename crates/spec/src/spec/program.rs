@@ -1,6 +1,7 @@
 //! `command`: trials run a user's program. Keys for built-in models are refused, and parameters may have any names.
 
 mod arguments;
+mod build;
 mod data;
 mod env;
 mod printed;
@@ -12,11 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::problem::Sink;
 use super::tree::Node;
-use super::{Spec, defaults, external};
+use super::{Period, Spec, defaults, external};
 use crate::dataset::BlobRef;
 
 pub use arguments::{EPOCHS, Piece, RESUME, pieces, prefix_of_all};
 pub(super) use arguments::{check_placeholders, places};
+pub use build::{Build, Platform};
 pub(super) use data::DATA_KEYS;
 pub use data::FileSource;
 pub use printed::PrintedMetrics;
@@ -77,6 +79,11 @@ pub struct Program {
     /// `data.stream`
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub streams: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<Build>,
+    /// `checkpoint.every`, if the spec has it. Only the crates for Rust programs follow it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint_every: Option<Period>,
 }
 
 /// The working directory of the processes that run one trial on one machine.
@@ -110,6 +117,9 @@ impl Program {
         self.image_file = stored.image_file;
         self.image_digest.clone_from(&stored.image_digest);
         self.data_files.clone_from(&stored.data_files);
+        if let (Some(build), Some(stored)) = (&mut self.build, &stored.build) {
+            build.platform.clone_from(&stored.platform);
+        }
         for name in &self.env_names {
             match stored.env.get(name) {
                 Some(value) => self.env.insert(name.clone(), value.clone()),
@@ -120,12 +130,13 @@ impl Program {
 }
 
 /// Keys and groups that programs support.
-pub(super) const KEYS: [&str; 27] = [
+pub(super) const KEYS: [&str; 30] = [
     "kind",
     "version",
     "name",
     "command",
     "files",
+    "build",
     "setup",
     "env",
     "secrets",
@@ -140,8 +151,10 @@ pub(super) const KEYS: [&str; 27] = [
     "search",
     "train.epochs",
     "train.seed",
+    "train.virtual_shards",
     "resources",
     "limits",
+    "checkpoint.every",
     "checkpoint.files",
     "checkpoint.keep",
     "retry",
@@ -199,6 +212,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         }
     }
     spec.resources.choose_gpu_rounding();
+    build::check(root, sink);
     env::check(root, sink);
     printed::check(root, sink);
     if let Some(program) = &spec.program {
@@ -253,6 +267,19 @@ fn is_outside(pattern: &str) -> bool {
 }
 
 impl Spec {
+    pub fn build(&self) -> Option<&Build> {
+        self.program.as_ref()?.build.as_ref()
+    }
+
+    /// Whether it has a command, and a setting that is meant for programs with the crate `bonfire-trial`.
+    pub fn has_settings_for_rust(&self) -> bool {
+        self.program.as_ref().is_some_and(|program| {
+            program.build.is_some()
+                || program.checkpoint_every.is_some()
+                || self.train.virtual_shards > 0
+        })
+    }
+
     /// Whether its trials run in containers.
     pub fn has_image(&self) -> bool {
         self.program.as_ref().is_some_and(|one| one.image.is_some())

@@ -21,6 +21,7 @@ impl Spec {
     pub fn virtual_shards(&self) -> u32 {
         match (self.train.virtual_shards, self.resources.workers) {
             (0, 1) => 1,
+            (0, workers) if self.program.is_some() => workers.into(),
             (0, _) if self.data.is_none() => 1,
             (0, workers) if self.train.strategy.is_some() => workers.into(),
             (0, workers) => u32::from(workers).next_power_of_two().max(8),

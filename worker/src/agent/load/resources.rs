@@ -108,6 +108,13 @@ impl Loader {
         let slots_from = |slot: Slot| self.slots_from(order, slot, spec);
         local.gpus = self.gpus_of(order, spec);
         local.threads = machine::threads(host.cores, &host.slots, &slots_from(order.slot));
+        // Other programs bring their own CUDA, as PyTorch and images do.
+        if let Some(gpu) = self
+            .gpu_at(order.slot)
+            .filter(|_| spec.build().is_some() && !spec.has_image())
+        {
+            local.kernel_variables = gpu.variables;
+        }
         // Each member sees the GPUs of all members on this machine, and selects its own by its local rank.
         let mut slots: Vec<SlotInfo> = Vec::new();
         for member in self.local_members(order) {

@@ -74,7 +74,7 @@ impl TrainingGroup {
         let identity = Identity::new(member.encrypts).map_err(|e| failed(Failure::Io, e))?;
         Ok(TrainingGroup {
             member_id: member.id,
-            listener: peers::listen(trial, member, identity.key())?,
+            listener: peers::listen(trial, member, identity.key())?.0,
             identity,
             group: None,
             members: Vec::new(),

@@ -9,6 +9,7 @@ mod files;
 pub(super) mod group;
 mod habits;
 pub(super) mod preloader;
+mod rust;
 mod torchrun;
 
 use std::fs::File;
@@ -70,7 +71,7 @@ pub(super) struct Started {
     /// Keeps the environment of the program from being deleted.
     _environment: Option<Environment>,
     _cores: Cores,
-    _port: PortClaim,
+    _ports: Vec<PortClaim>,
 }
 
 struct Launch<'a> {
@@ -119,10 +120,14 @@ pub(super) fn start(
         &trial.begin.order.parameters,
         resume.map(Path::new),
     );
-    let (others, launch_variables, port) =
+    let (others, launch_variables, ports) =
         joined.launch(trial, command, local.threads, &launch.folder.error);
     for (name, value) in launch_variables {
         launch.variables.set_default(program, name, value);
+    }
+    if let Some(others) = &others {
+        let written = launch.write_membership(&others.membership);
+        written.map_err(io_failed("write the member list"))?;
     }
     let all_upload = others.as_ref().is_some_and(|others| others.all_upload);
     let group = others.map(|others| others.group);
@@ -163,7 +168,7 @@ pub(super) fn start(
         team,
         _environment: environment,
         _cores: cores,
-        _port: port,
+        _ports: ports,
     })
 }
 

@@ -19,6 +19,11 @@ pub(super) fn needs_of_client(spec: &Spec) -> Vec<Problem> {
     let Some(program) = &spec.program else {
         return problems;
     };
+    refuse(
+        "build",
+        program.build.is_some(),
+        "the coordinator builds nothing",
+    );
     let is_uploaded = program.local_image().is_some_and(|i| !i.starts_with('/'));
     refuse("image", is_uploaded, "this file must be uploaded");
     for name in &program.env_names {

@@ -23,9 +23,10 @@ impl Spec {
             && self.has_same_shards(other)
     }
 
-    /// Whether trials of both specs divide their batches in the same way. Programs do that themselves.
+    /// Whether trials of both specs divide their batches in the same way. Most programs do that themselves.
     pub fn has_same_shards(&self, other: &Spec) -> bool {
-        self.allows_any_names() || self.virtual_shards() == other.virtual_shards()
+        let has_shards = |spec: &Spec| !spec.allows_any_names() || spec.has_settings_for_rust();
+        !(has_shards(self) || has_shards(other)) || self.virtual_shards() == other.virtual_shards()
     }
 }
 
@@ -88,7 +89,8 @@ pub(super) fn take(
         spec.resources.gpu_in_percent = checked.resources.gpu_in_percent;
     }
     spec.train.device = checked.train.device.clone();
-    if spec.allows_any_names() || spec.data.is_none() {
+    let is_rust = spec.has_settings_for_rust() || checked.has_settings_for_rust();
+    if !is_rust && (spec.allows_any_names() || spec.data.is_none()) {
         return Ok(());
     }
     let workers = u32::from(spec.resources.workers);

@@ -33,6 +33,28 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "files and folders that the program needs, relative to this file; default: the folder of this file",
         accessors!(program?.files),
     ),
+    Field::custom(
+        "build.command",
+        FieldType::Text,
+        "shell command that builds the program, such as cargo build --release; runs once in the folder of this file, on the machine that submits it",
+        |s| get(&s.build()?.command),
+        |s, v| {
+            if let (Some(program), Some(text)) = (&mut s.program, v.as_str()) {
+                program.build.get_or_insert_default().command = text.to_owned();
+            }
+        },
+    ),
+    Field::custom(
+        "build.product",
+        FieldType::Text,
+        "the file that build.command makes, such as target/release/train; is sent to the workers, also if .gitignore excludes it",
+        |s| get(&s.build()?.product),
+        |s, v| {
+            if let (Some(program), Some(text)) = (&mut s.program, v.as_str()) {
+                program.build.get_or_insert_default().product = text.to_owned();
+            }
+        },
+    ),
     Field::new(
         "setup",
         FieldType::Text,

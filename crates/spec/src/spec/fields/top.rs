@@ -143,11 +143,18 @@ pub(in super::super) const TAIL: &[Field] = &[
         "stop an attempt if no training step finishes for this long (your own programs: no output, metric or checkpoint); the trial is started again as long as retry.attempts allows",
         accessors!(limits.no_progress),
     ),
-    Field::new(
+    Field::custom(
         "checkpoint.every",
         FieldType::Period,
-        "how often a checkpoint is saved; this also happens at rungs, at the end, and at each evaluation that is the best so far, unless checkpoint.keep.best is 0",
-        accessors!(checkpoint.every),
+        "how often a checkpoint is saved; this also happens at rungs, at the end, and at each evaluation that is the best so far, unless checkpoint.keep.best is 0. Of your own programs, only those with the crate bonfire-trial or bonfire-burn follow it",
+        |s| match &s.program {
+            Some(program) => get(&program.checkpoint_every?),
+            None => get(&s.checkpoint.every),
+        },
+        |s, v| match (&mut s.program, serde_json::from_value(v).ok()) {
+            (Some(program), every) => program.checkpoint_every = every,
+            (None, every) => s.checkpoint.every = every.unwrap_or(s.checkpoint.every),
+        },
     ),
     Field::custom(
         "checkpoint.files",

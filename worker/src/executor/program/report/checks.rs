@@ -26,6 +26,7 @@ use crate::protocol::spool::written_files;
 const WARNINGS_MAX: usize = 16;
 /// More checkpoints than one before and one after the training.
 const SAVES_MIN: u64 = 3;
+const WORKERS: &str = "resources.workers";
 
 #[derive(Default)]
 pub struct Checks {
@@ -45,6 +46,8 @@ pub struct Checks {
     is_epoch_counted: bool,
     /// See [`Note::Summary`].
     summary: Option<String>,
+    /// The settings that the spec has for `bonfire-trial`, until [`Note::Follows`] names them.
+    ignored: Vec<&'static str>,
 }
 
 impl Checks {
@@ -63,9 +66,27 @@ impl Checks {
             has_scheduler: !matches!(scheduler, None | Some(SchedulerKind::None)),
             from_zero,
             anew: from.map(|from| Anew::new(from.epoch, from.step)),
+            ignored: settings_for_rust(&trial.spec, order.members.len()),
             ..Checks::default()
         }
     }
+}
+
+fn settings_for_rust(spec: &Spec, members: usize) -> Vec<&'static str> {
+    let every = spec
+        .program
+        .as_ref()
+        .and_then(|program| program.checkpoint_every);
+    let settings = [
+        (WORKERS, members > 1 && spec.build().is_some()),
+        ("train.virtual_shards", spec.train.virtual_shards > 1),
+        ("checkpoint.every", every.is_some()),
+    ];
+    Vec::from_iter(
+        settings
+            .into_iter()
+            .filter_map(|(name, is_set)| is_set.then_some(name)),
+    )
 }
 
 /// The learning rates that a fork has changed, with their new values.
@@ -116,6 +137,7 @@ impl Run<'_> {
         // The first value may come before the first step.
         if self.checks.values >= 2 {
             self.check_rate();
+            self.check_settings();
         }
     }
 
@@ -129,6 +151,10 @@ impl Run<'_> {
             return;
         }
         self.check_parameters(true);
+        // A program that continues from its final checkpoint has nothing left to train.
+        if self.trial.begin.order.from.is_none() {
+            self.check_settings();
+        }
         self.check_epochs();
         let objective = &self.trial.spec.objective.metric;
         let is_printed = self.program.metrics.contains_key(objective);
@@ -179,6 +205,7 @@ impl Run<'_> {
                 }
             }
             Note::Optimizer(is_seen) => self.checks.has_optimizer = is_seen,
+            Note::Follows(setting) => self.checks.ignored.retain(|name| *name != setting),
             Note::Summary(line) => self.checks.summary = line,
             Note::Warning(topic, text) => self.warn(&topic, &text),
             Note::EventFile(_) | Note::Time(_) => {}
@@ -207,6 +234,22 @@ impl Run<'_> {
         let unread = self.started.sources.unread.as_mut();
         if let Some(text) = unread.and_then(|unread| unread.warning(has_ended)) {
             self.warn("unused-parameter", &text);
+        }
+    }
+
+    fn check_settings(&mut self) {
+        let mut ignored = std::mem::take(&mut self.checks.ignored);
+        if ignored.contains(&WORKERS) {
+            let text = "the program runs on several workers, but has not joined their group. Unless it exchanges gradients in another way, each worker trains a separate model: use launch_trial of bonfire-burn, or Group of bonfire-trial";
+            self.warn("separate-models", text);
+        }
+        ignored.retain(|name| *name != WORKERS);
+        if !ignored.is_empty() {
+            let text = format!(
+                "the program ignores {}, which only the crates bonfire-burn and bonfire-trial follow: use them, or change the spec",
+                ignored.join(" and ")
+            );
+            self.warn("ignored-setting", &text);
         }
     }
 

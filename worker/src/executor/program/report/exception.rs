@@ -1,4 +1,4 @@
-//! Finds the exception with which a Python program has failed. Launchers and libraries print more after it. No I/O.
+//! Finds the exception of Python or the panic of Rust with which a program has failed. Launchers and libraries print more after it. No I/O.
 
 /// Number of lines at the end of the output in which it is looked for.
 const SEARCHED_LINES: usize = 400;
@@ -12,7 +12,7 @@ const OF_PEERS: [&str; 2] = ["closed by peer", "reset by peer"];
 /// Hydra prints this after each error.
 const HYDRA_HINT: &str = "Set the environment variable HYDRA_FULL_ERROR=1";
 
-/// The index of the line that says best why a program has failed: its own exception, or else the last line.
+/// The index of the line that says best why a program has failed: its own exception or panic, or else the last line.
 pub fn reason_line(output: &[String]) -> Option<usize> {
     let last = output.iter().rposition(|line| !line.contains(HYDRA_HINT))?;
     let mut end = output.len();
@@ -47,7 +47,24 @@ pub fn reason_line(output: &[String]) -> Option<usize> {
         second_choice = second_choice.or(Some(at).filter(|_| !is_ignored));
         end = start;
     }
-    second_choice.or(Some(last))
+    second_choice.or_else(|| panic_line(output)).or(Some(last))
+}
+
+/// The message of the first of the final panics. When a thread panics, those that wait for it often follow.
+fn panic_line(output: &[String]) -> Option<usize> {
+    let (mut found, mut later_lines) = (None, 0);
+    for (at, line) in output.iter().enumerate().rev().take(SEARCHED_LINES) {
+        if line.contains("thread '") && line.contains(" panicked at ") && line.ends_with(':') {
+            (found, later_lines) = (Some(at + 1), 0);
+        }
+        // The lines of a backtrace are indented.
+        later_lines += usize::from(!line.starts_with(' '));
+        if later_lines > LATER_LINES_MAX {
+            break;
+        }
+    }
+    // burn begins some messages with a title: `=== Tensor Operation Error ===`.
+    (found?..output.len()).find(|at| !output[*at].starts_with("==="))
 }
 
 #[cfg(test)]
@@ -91,6 +108,22 @@ mod tests {
         check(
             &["Segmentation fault", &launcher],
             "torch.errors.ChildFailedError:",
+        );
+    }
+
+    #[test]
+    fn the_first_panic_is_the_reason() {
+        let first = "thread '<unnamed>' (7) panicked at src/data.rs:1:2:\nno rows";
+        let second = "thread 'main' panicked at src/main.rs:3:4:\nRecvError";
+        let frames = "  1: train\n".repeat(100);
+        check(
+            &[first, &frames, second, "note: run with `RUST_BACKTRACE=1`"],
+            "no rows",
+        );
+        check(&[first, &"epoch\n".repeat(50), second], "RecvError");
+        check(
+            &[first, &"epoch\n".repeat(50), "Error: full"],
+            "Error: full",
         );
     }
 

@@ -49,12 +49,14 @@ pub enum Note {
     FromZero(bool),
     /// It has opened this event file.
     EventFile(PathBuf),
-    /// Whether an optimiser has made a step while `bonfire_observe.py` was watching.
+    /// Whether an optimiser has made a step while `bonfire_observe.py` was watching. `bonfire-burn` sends it, too.
     Optimizer(bool),
     /// Its last printed line with the objective, if that looks like a summary.
     Summary(Option<String>),
     /// The time of the next line.
     Time(Duration),
+    /// It follows this setting of the spec, by the crate `bonfire-trial`.
+    Follows(String),
     /// A topic and a text.
     Warning(String, String),
 }

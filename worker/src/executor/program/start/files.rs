@@ -63,6 +63,8 @@ impl Launch<'_> {
         if self.owns_folder() || preloader.is_some() {
             self.fill(environment, preloader)?;
         }
+        self.add_kernel_tools()
+            .map_err(io_failed("write cubecl.toml"))?;
         // Restored files count as written by the program, but only on the first member: the others have the same.
         let note = || note_sent(&trial.begin.spool).map_err(io_failed("list the files"));
         if trial.is_reporter() {
@@ -180,6 +182,7 @@ impl Launch<'_> {
             // For `bonfire.save`: so many of all workers have this working directory.
             params["sharing"] = json!([self.machine.members, order.members.len().max(1)]);
         }
+        self.extend_plan(&mut params);
         let written = fs::write(&self.folder.params, params.to_string());
         written.map_err(io_failed("write the parameters"))
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bonfire_collective::{Group, Identity, Member};
+use bonfire_collective::{Group, Identity, Member, Membership};
 use bonfire_domain::ability::DIRECT_UPLOADS;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::order::Peer;
@@ -45,6 +45,8 @@ pub struct Others {
     pub all_upload: bool,
     /// The second connections, if they were asked for and no worker is of an earlier release.
     pub team: Option<(Link, Phase)>,
+    /// The programs can connect to each other with the ports and keys of their workers, which listen no more.
+    pub membership: Membership,
 }
 
 /// The connections to the other workers of an attempt.
@@ -52,7 +54,7 @@ struct Connected {
     others: Others,
     /// Becomes `MASTER_ADDR` and `MASTER_PORT`.
     master_address: (String, u16),
-    port: (TcpListener, PortClaim),
+    port: (TcpListener, Vec<PortClaim>),
 }
 
 /// A member that knows where the processes of its trial meet.
@@ -61,7 +63,7 @@ pub struct Joined {
     variables: LaunchVariables,
     nodes: Nodes,
     /// The listener keeps the port free until the program starts.
-    port: (TcpListener, PortClaim),
+    port: (TcpListener, Vec<PortClaim>),
 }
 
 /// Connects to the other workers of the attempt, if there are any. `needs_team` must be the same for all.
@@ -83,7 +85,7 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
             others: None,
             variables: all,
             nodes,
-            port: (listener, claim),
+            port: (listener, vec![claim]),
         });
     };
     let connected = connect(trial, member, needs_team)?;
@@ -104,7 +106,7 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
 }
 
 impl Joined {
-    /// Frees the port for the program. The claim must be kept as long as that runs.
+    /// Frees the port for the program. The claims must be kept as long as the program runs.
     ///
     /// - `threads`: for all processes of the command together.
     /// - `error_file`: where PyTorch records an error.
@@ -114,7 +116,7 @@ impl Joined {
         command: &[String],
         threads: usize,
         error_file: &Path,
-    ) -> (Option<Others>, LaunchVariables, PortClaim) {
+    ) -> (Option<Others>, LaunchVariables, Vec<PortClaim>) {
         let (mut all, torchrun) = (self.variables, Torchrun::find(command));
         if self.others.is_some() || torchrun.is_some() {
             all.insert("TORCHELASTIC_ERROR_FILE", error_file.display().to_string());
@@ -184,7 +186,11 @@ fn connect(
     let (port, reserved, claim) = reserve_port(member.ports.filter(|_| member.id == 0))?;
     let identity = Identity::new(member.encrypts).map_err(io_failed("make a key"))?;
     let key = format!("{} {TEAM_MARK}{port}", identity.key());
-    let listener = peers::listen(trial, member, &key)?;
+    let (listener, own_claim) = peers::listen(trial, member, &key)?;
+    let mut claims = vec![claim];
+    // Other programs do not listen there, so further trials can have that port of a small range.
+    claims.extend(trial.spec.has_settings_for_rust().then_some(own_claim));
+    let listen = listener.local_addr().map_err(io_failed("open a port"))?;
     let invalid = || io_failed("read the member list")(io::Error::other("an address is invalid"));
     let peers = peers::wait(trial, None).map_err(|end| end.unwrap_or_else(invalid))?;
     let members = peers.iter().map(|peer| peer.address.rsplit_once(' '));
@@ -231,9 +237,15 @@ fn connect(
             group,
             all_upload,
             team,
+            membership: Membership {
+                rank,
+                listen,
+                members,
+                identity,
+            },
         },
         master_address,
-        port: (reserved, claim),
+        port: (reserved, claims),
     })
 }
 

@@ -1,0 +1,176 @@
+//! The gradients of a batch, over all its virtual shards and workers.
+//!
+//! Each process has its own random `ParamId`s, so tensors are matched by the order in which a visitor meets them.
+
+mod statistics;
+
+use bonfire_trial::{Batch, Error, Group, Result, Shard, Trial};
+use burn::module::{Module, ModuleMapper, ModuleVisitor, Param};
+use burn::optim::GradientsParams;
+use burn::tensor::{Tensor, TensorData};
+
+use self::statistics::Statistics;
+
+/// Gives a new model the weights of the first worker. Call this with one worker, too: burn otherwise draws the weights when they are first
+/// used, which is with the seed of some shard.
+///
+/// ```no_run
+/// # let trial = bonfire_trial::Trial::current()?;
+/// let mut group = bonfire_trial::Group::join(trial)?;
+/// let device = burn::tensor::Device::default().autodiff();
+/// device.seed(trial.seed());
+/// let model = bonfire_burn::synchronize(burn::nn::LinearConfig::new(8, 1).init(&device), &mut group)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub fn synchronize<M: Module>(model: M, group: &mut Group) -> Result<M> {
+    struct Broadcast<'a> {
+        group: &'a mut Group,
+        result: Result<()>,
+    }
+    impl ModuleMapper for Broadcast<'_> {
+        fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
+            // Quantised weights are not drawn, but loaded.
+            if self.result.is_err() || !param.val().dtype().is_float() {
+                return param;
+            }
+            let own = read(param.val());
+            let mut first = own.clone();
+            self.result = self.group.broadcast(&mut first);
+            // Equal weights stay as they are, since they may have more than 32 bits.
+            match first == own {
+                true => param,
+                false => param
+                    .map(|old| tensor_like(&old, &first).set_require_grad(old.is_require_grad())),
+            }
+        }
+    }
+    let mut broadcast = Broadcast {
+        group,
+        result: Ok(()),
+    };
+    let model = model.map(&mut broadcast);
+    broadcast.result.map(|()| model)
+}
+
+/// The gradients of a whole batch, for the optimiser. On the CPU, their bits do not depend on the number of workers.
+///
+/// `backward` returns the gradients of the mean loss of a shard, and should seed the device with [`Shard::seed`] first. The shards are
+/// weighted by their rows. The running statistics of `model`, as in `BatchNorm`, change by the mean over the shards.
+///
+/// ```no_run
+/// # use burn::{nn::Linear, optim::{GradientsParams, ModuleOptimizer}, prelude::*};
+/// # use bonfire_trial::{Batch, Group, Result};
+/// # fn step(model: Linear, optimizer: &mut ModuleOptimizer, group: &mut Group, batch: &Batch, device: &Device,
+/// #     load: fn(&[usize]) -> Tensor<2>) -> Result<Linear> {
+/// let gradients = bonfire_burn::gradients(&model, group, batch, |shard| {
+///     device.seed(shard.seed);
+///     let loss = model.forward(load(&shard.rows)).abs().mean();
+///     Ok(GradientsParams::from_grads(loss.backward(), &model))
+/// })?;
+/// let model = optimizer.step(1e-3, model, gradients);
+/// # Ok(model) }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub fn gradients<M: Module>(
+    model: &M,
+    group: &mut Group,
+    batch: &Batch,
+    mut backward: impl FnMut(&Shard) -> Result<GradientsParams>,
+) -> Result<GradientsParams> {
+    if Trial::current()?.virtual_shards() == 1 {
+        let gradients = backward(
+            batch
+                .shards
+                .first()
+                .ok_or_else(|| Error::new("the batch has no shards"))?,
+        );
+        statistics::settle(model);
+        return gradients;
+    }
+    // The vector has the changes of the statistics. Each trained tensor follows, with a number that is 0 unless it has a gradient, and then
+    // that gradient. An optimiser skips a tensor without a gradient, but not one with zeros.
+    let statistics = Statistics::of(model);
+    let mut length = Length(statistics.length());
+    model.visit(&mut length);
+    let mean = group.mean(batch, length.0, |shard| {
+        let gradients = backward(shard)?;
+        let mut values = Vec::with_capacity(length.0);
+        statistics.take_changes(model, &mut values);
+        model.visit(&mut Pack {
+            gradients,
+            values: &mut values,
+        });
+        Ok(values)
+    })?;
+    let (changes, values) = mean.split_at(statistics.length());
+    statistics.apply(model, changes);
+    let mut unpack = Unpack {
+        gradients: GradientsParams::new(),
+        values,
+    };
+    model.visit(&mut unpack);
+    Ok(unpack.gradients)
+}
+
+struct Length(usize);
+
+impl ModuleVisitor for Length {
+    fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
+        self.0 += packed_length(param);
+    }
+}
+
+struct Pack<'a> {
+    gradients: GradientsParams,
+    values: &'a mut Vec<f32>,
+}
+
+impl ModuleVisitor for Pack<'_> {
+    fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
+        let end = self.values.len() + packed_length(param);
+        if param.is_require_grad()
+            && let Some(gradient) = self.gradients.remove::<D>(param.id)
+        {
+            self.values.push(1.0);
+            self.values.append(&mut read(gradient));
+        }
+        self.values.resize(end, 0.0);
+    }
+}
+
+struct Unpack<'a> {
+    gradients: GradientsParams,
+    values: &'a [f32],
+}
+
+impl ModuleVisitor for Unpack<'_> {
+    fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
+        if let Some([presence, gradient @ ..]) = self.values.split_off(..packed_length(param))
+            && *presence != 0.0
+        {
+            self.gradients.register(
+                param.id,
+                tensor_like(&param.val().without_autodiff(), gradient),
+            );
+        }
+    }
+}
+
+fn packed_length<const D: usize>(param: &Param<Tensor<D>>) -> usize {
+    match param.is_require_grad() {
+        true => 1 + param.lazy_shape().num_elements(),
+        false => 0,
+    }
+}
+
+/// Like burn's own operations, this panics if the device has failed.
+fn read<const D: usize>(tensor: Tensor<D>) -> Vec<f32> {
+    tensor
+        .try_into_vec_as()
+        .unwrap_or_else(|error| panic!("cannot read a tensor from its device: {error}"))
+}
+
+fn tensor_like<const D: usize>(model: &Tensor<D>, values: &[f32]) -> Tensor<D> {
+    let data = TensorData::new(values.to_vec(), model.shape());
+    Tensor::from_data(data, (&model.device(), model.dtype()))
+}

@@ -1,0 +1,111 @@
+//! Running statistics, as of `BatchNorm`. Each virtual shard begins with the same ones, and their changes are averaged.
+//!
+//! burn shares the statistics between the clones of a module. So mapping a clone changes the statistics of the original, and nothing else.
+
+use std::collections::HashMap;
+
+use burn::module::{Module, ModuleMapper, ModuleVisitor, Param, ParamId};
+use burn::tensor::container::TensorContainer;
+use burn::tensor::{DType, Tensor};
+
+use super::{read, tensor_like};
+
+/// The statistics of a model before a step, in the order of a visit.
+pub(super) struct Statistics(Vec<(ParamId, Vec<f32>)>);
+
+/// burn holds the update of a pass back until the next pass, so a record would lack it. Making a module for validation applies the update.
+pub(super) fn settle(model: &impl Module) {
+    model.valid();
+}
+
+impl Statistics {
+    /// To a visitor, statistics look like frozen weights. So this gives both other shapes in a clone, and sees which have changed in the
+    /// next clone. Frozen weights, which may be large, are not read.
+    pub fn of(model: &impl Module) -> Statistics {
+        struct Mark(TensorContainer<ParamId>);
+        impl ModuleMapper for Mark {
+            fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
+                // A layer that occurs twice is already marked.
+                if param.is_require_grad() || self.0.get::<Tensor<D>>(&param.id).is_some() {
+                    return param;
+                }
+                self.0.register(param.id, param.val());
+                let shape = [if param.lazy_shape().num_elements() == 1 {
+                    2
+                } else {
+                    1
+                }; D];
+                param.map(|old| Tensor::empty(shape, (&old.device(), DType::F32)))
+            }
+        }
+        struct Restore(TensorContainer<ParamId>, Statistics);
+        impl ModuleMapper for Restore {
+            fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
+                let old = self.0.remove::<Tensor<D>>(&param.id);
+                let Some(old) = old.filter(|old| old.shape() != param.lazy_shape()) else {
+                    return param;
+                };
+                self.1.0.push((param.id, read(old.clone())));
+                param.map(|_| old)
+            }
+        }
+        settle(model);
+        let mut mark = Mark(TensorContainer::new());
+        model.clone().map(&mut mark);
+        let mut restore = Restore(mark.0, Statistics(Vec::new()));
+        model.clone().map(&mut restore);
+        restore.1
+    }
+
+    pub fn length(&self) -> usize {
+        self.0.iter().map(|(_, values)| values.len()).sum()
+    }
+
+    /// Appends what a pass has changed to `changes`, and undoes that.
+    pub fn take_changes(&self, model: &impl Module, changes: &mut Vec<f32>) {
+        struct Subtract<'a>(HashMap<ParamId, &'a [f32]>, &'a mut Vec<f32>);
+        impl ModuleVisitor for Subtract<'_> {
+            fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
+                if let Some(old) = self.0.remove(&param.id) {
+                    self.1.extend(
+                        read(param.val())
+                            .iter()
+                            .zip(old)
+                            .map(|(new, old)| new - old),
+                    );
+                }
+            }
+        }
+        settle(model);
+        model.visit(&mut Subtract(self.by_id(), changes));
+        self.write(model);
+    }
+
+    pub fn apply(mut self, model: &impl Module, changes: &[f32]) {
+        let values = self.0.iter_mut().flat_map(|(_, values)| values);
+        for (value, change) in values.zip(changes) {
+            *value += change;
+        }
+        self.write(model);
+    }
+
+    fn write(&self, model: &impl Module) {
+        struct Replace<'a>(HashMap<ParamId, &'a [f32]>);
+        impl ModuleMapper for Replace<'_> {
+            fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
+                match self.0.get(&param.id) {
+                    Some(values) => param.map(|old| tensor_like(&old, values)),
+                    None => param,
+                }
+            }
+        }
+        model.clone().map(&mut Replace(self.by_id()));
+    }
+
+    fn by_id(&self) -> HashMap<ParamId, &[f32]> {
+        self.0
+            .iter()
+            .map(|(id, values)| (*id, &values[..]))
+            .collect()
+    }
+}

@@ -1,0 +1,104 @@
+//! Receives burn's metrics, and answers the questions of its early stopping, also about the epochs before a restart.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use burn::train::logger::MetricLogger;
+use burn::train::metric::store::{Aggregate, EpochSummary, EventStoreClient, MetricsUpdate, Split};
+use burn::train::metric::{MetricDefinition, MetricId, NumericEntry};
+
+/// Only this logger has a value for this name.
+const PROBE: &str = "bonfire probe";
+
+/// By epoch, and by a name such as `valid.loss`. The values are texts, because JSON has no NaN.
+pub type History = BTreeMap<usize, BTreeMap<String, String>>;
+
+/// Shared with burn's thread for loggers.
+#[derive(Clone, Default)]
+pub struct Metrics(Arc<Mutex<Values>>);
+
+#[derive(Default)]
+pub struct Values {
+    pub history: History,
+    /// Those of the last batch, or at the end of a split those of the whole split.
+    pub latest: BTreeMap<String, f64>,
+    /// Whether somebody has asked for a metric of the training rows.
+    pub is_train_read: bool,
+    names: HashMap<MetricId, String>,
+}
+
+impl Metrics {
+    pub fn lock(&self) -> MutexGuard<'_, Values> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn of_epoch(&self, epoch: usize) -> BTreeMap<String, f64> {
+        let values = self.lock().history.get(&epoch).cloned().unwrap_or_default();
+        values
+            .into_iter()
+            .filter_map(|(name, text)| Some((name, text.parse().ok()?)))
+            .collect()
+    }
+}
+
+/// Waits until the loggers have all that was sent to the store. Returns whether ours is the one that answers questions: the first one does.
+pub fn probe(store: &EventStoreClient) -> bool {
+    store
+        .find_metric(PROBE, 1, Aggregate::Mean, &Split::Valid)
+        .is_some()
+}
+
+impl MetricLogger for Metrics {
+    fn log_metric_definition(&mut self, definition: MetricDefinition) {
+        self.lock()
+            .names
+            .insert(definition.metric_id, plain_name(&definition.name));
+    }
+
+    fn log(&mut self, update: MetricsUpdate, _: usize, _: &Split) {
+        let mut values = self.lock();
+        let named = update.entries_numeric.into_iter().filter_map(|update| {
+            Some((
+                values.names.get(&update.entry.metric_id)?.clone(),
+                update.numeric_entry?.current(),
+            ))
+        });
+        values.latest = named.collect();
+    }
+
+    fn log_epoch_summary(&mut self, summary: EpochSummary) {
+        let mut values = self.lock();
+        let latest = std::mem::take(&mut values.latest).into_iter();
+        let named =
+            latest.map(|(name, value)| (format!("{}.{name}", summary.split), value.to_string()));
+        values
+            .history
+            .entry(summary.epoch_number)
+            .or_default()
+            .extend(named);
+    }
+
+    fn read_numeric(
+        &mut self,
+        name: &str,
+        epoch: usize,
+        split: &Split,
+    ) -> Result<Vec<NumericEntry>, String> {
+        self.lock().is_train_read |= *split == Split::Train;
+        let value = match name {
+            PROBE => Some(0.0),
+            _ => self
+                .of_epoch(epoch)
+                .remove(&format!("{split}.{}", plain_name(name))),
+        };
+        Ok(Vec::from_iter(value.map(NumericEntry::Final)))
+    }
+}
+
+/// `Top-K Accuracy @ TopK(5)` becomes `top_k_accuracy_topk_5`.
+fn plain_name(name: &str) -> String {
+    let words = name
+        .split(|c: char| !c.is_alphanumeric())
+        .filter(|word| !word.is_empty());
+    Vec::from_iter(words).join("_").to_lowercase()
+}

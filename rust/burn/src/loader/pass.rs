@@ -1,0 +1,172 @@
+//! Loads the shards of an epoch ahead, and returns them in their order.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, OnceLock};
+use std::thread;
+
+use bonfire_trial::{Batch, Error, Shard};
+use burn::data::dataloader::{DataLoaderIterator, Progress};
+use burn::data::dataset::DatasetError;
+use burn::tensor::{Device, Distribution, Tensor};
+
+/// Shards that each thread loads ahead.
+const AHEAD: usize = 2;
+
+type Loaded<O> = Result<O, DatasetError>;
+type Load<O> = Arc<dyn Fn(Vec<usize>, &Device) -> Loaded<O> + Send + Sync>;
+type Job<O> = (Vec<usize>, Sender<Loaded<O>>);
+
+/// What lasts from one epoch to the next.
+pub(super) struct Source<O> {
+    load: Load<O>,
+    device: Device,
+    threads: usize,
+    /// One for each thread. The threads last, because burn keeps a GPU stream for each thread that it has ever seen.
+    queues: OnceLock<Vec<Sender<Job<O>>>>,
+    /// Whether loading takes random numbers from burn's generator, which all threads share with the model.
+    draws: OnceLock<bool>,
+}
+
+impl<O: Send + 'static> Source<O> {
+    pub fn new(load: Load<O>, device: Device, threads: usize) -> Source<O> {
+        Source {
+            load,
+            device,
+            threads,
+            queues: OnceLock::new(),
+            draws: OnceLock::new(),
+        }
+    }
+
+    fn start_thread(&self) -> Sender<Job<O>> {
+        let (queue, jobs) = mpsc::channel::<Job<O>>();
+        let (load, device) = (Arc::clone(&self.load), self.device.clone());
+        thread::spawn(move || {
+            for (rows, result) in jobs {
+                // The pass may have ended early.
+                let _ = result.send(load(rows, &device));
+            }
+        });
+        queue
+    }
+
+    /// Loads with a seed that only depends on the shard. The first call finds out whether that is necessary.
+    fn load_seeded(&self, shard: Shard) -> Loaded<O> {
+        // The pass over the model has the seed itself, and must get other numbers.
+        let seed = !shard.seed;
+        self.device.seed(seed);
+        let loaded = (self.load)(shard.rows, &self.device);
+        self.draws.get_or_init(|| {
+            let after_loading = draw(&self.device);
+            self.device.seed(seed);
+            let draws = draw(&self.device) != after_loading;
+            if draws && self.threads > 0 {
+                eprintln!("the dataset or the batcher draws random tensors, so the loader uses no threads, which would draw in any order");
+            }
+            draws
+        });
+        loaded
+    }
+}
+
+/// The next random bits of a device's generator, whose state cannot be read.
+pub(crate) fn draw(device: &Device) -> u64 {
+    let numbers = Tensor::<1>::random([4], Distribution::Default, device).into_data();
+    numbers.iter::<f32>().fold(0, |bits: u64, number| {
+        bits.rotate_left(16) ^ u64::from(number.to_bits())
+    })
+}
+
+pub(super) struct Pass<'a, O> {
+    source: &'a Source<O>,
+    /// Whether the caller sets burn's generator before each use, so that this may set it, too.
+    may_seed: bool,
+    error: Option<Error>,
+    /// Here and below, each shard comes with the end of its batch.
+    waiting: Box<dyn Iterator<Item = (Shard, usize)>>,
+    loading: VecDeque<(Receiver<Loaded<O>>, usize)>,
+    jobs: usize,
+    progress: Progress,
+}
+
+impl<'a, O: Send + 'static> Pass<'a, O> {
+    pub fn new(
+        source: &'a Source<O>,
+        batches: Result<Arc<[Batch]>, Error>,
+        rows: usize,
+        may_seed: bool,
+    ) -> Self {
+        let (error, batches) = (batches.clone().err(), batches.unwrap_or_default());
+        let waiting = (0..batches.len()).flat_map(move |step| {
+            let Batch {
+                shards, positions, ..
+            } = batches[step].clone();
+            shards.into_iter().map(move |shard| (shard, positions.end))
+        });
+        Pass {
+            source,
+            may_seed,
+            error,
+            waiting: Box::new(waiting),
+            loading: VecDeque::new(),
+            jobs: 0,
+            progress: Progress::new(0, rows, Some("items".to_owned())),
+        }
+    }
+
+    fn next_from_threads(&mut self) -> Option<(Loaded<O>, usize)> {
+        let source = self.source;
+        let queues = source
+            .queues
+            .get_or_init(|| (0..source.threads).map(|_| source.start_thread()).collect());
+        for (shard, end) in self
+            .waiting
+            .by_ref()
+            .take(AHEAD * queues.len() - self.loading.len())
+        {
+            let (sender, result) = mpsc::channel();
+            // If the thread has panicked, the result never comes, which is reported below.
+            let _ = queues[self.jobs % queues.len()].send((shard.rows, sender));
+            self.loading.push_back((result, end));
+            self.jobs += 1;
+        }
+        let (result, end) = self.loading.pop_front()?;
+        let panicked = |_| {
+            Err(DatasetError::new(Error::new(
+                "the dataset or the batcher has panicked",
+            )))
+        };
+        Some((result.recv().unwrap_or_else(panicked), end))
+    }
+}
+
+impl<O: Send + 'static> Iterator for Pass<'_, O> {
+    type Item = Loaded<O>;
+
+    fn next(&mut self) -> Option<Loaded<O>> {
+        if let Some(error) = self.error.take() {
+            return Some(Err(DatasetError::new(error)));
+        }
+        let source = self.source;
+        let (loaded, end) = if self.may_seed && source.draws.get() != Some(&false) {
+            self.waiting
+                .next()
+                .map(|(shard, end)| (source.load_seeded(shard), end))?
+        } else if source.threads == 0 {
+            self.waiting
+                .next()
+                .map(|(shard, end)| ((source.load)(shard.rows, &source.device), end))?
+        } else {
+            self.next_from_threads()?
+        };
+        self.progress.items_processed = end;
+        Some(loaded)
+    }
+}
+
+impl<O: Send + 'static> DataLoaderIterator<O> for Pass<'_, O> {
+    fn progress(&self) -> Progress {
+        self.progress.clone()
+    }
+}

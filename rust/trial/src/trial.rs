@@ -1,0 +1,261 @@
+//! What the worker tells a program, in environment variables and in the file `BONFIRE_PARAMS`.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+use std::{env, fs, process, thread};
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::schedule::Schedule;
+use crate::{Error, Result};
+
+/// The default of `train.seed`, so that a run by hand equals a trial.
+const DEFAULT_SEED: u64 = 17;
+/// An order to stop reaches all workers of a trial within this time.
+const ORDER_WAIT_MAX: Duration = Duration::from_secs(60);
+const ORDER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// This process as a part of a trial. By hand, it is the only worker, prints its metrics, saves nothing and is never stopped.
+///
+/// ```no_run
+/// let trial = bonfire_trial::Trial::current()?;
+/// println!("worker {} of {}", trial.rank() + 1, trial.workers());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct Trial {
+    rank: usize,
+    workers: usize,
+    virtual_shards: usize,
+    seed: u64,
+    epochs: Option<usize>,
+    resume: Option<PathBuf>,
+    stop_file: Option<PathBuf>,
+    has_sigterm: OnceLock<Arc<AtomicBool>>,
+    pub(crate) metrics_file: Option<PathBuf>,
+    pub(crate) saves_folder: Option<PathBuf>,
+    pub(crate) schedule: Mutex<Schedule>,
+    /// See [`Trial::note_followed`].
+    pub(crate) followed: Mutex<BTreeSet<&'static str>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Plan {
+    epochs: Option<usize>,
+    /// Whether `epochs` counts steps.
+    by_steps: bool,
+    virtual_shards: Option<NonZeroUsize>,
+    saves: Schedule,
+}
+
+impl Trial {
+    /// Reads the environment at the first call. Fails if a variable is invalid.
+    ///
+    /// ```no_run
+    /// let trial = bonfire_trial::Trial::current()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn current() -> Result<&'static Trial> {
+        static CURRENT: LazyLock<Result<Trial>> = LazyLock::new(Trial::read);
+        CURRENT.as_ref().map_err(Error::clone)
+    }
+
+    fn read() -> Result<Trial> {
+        // The worker warns if nobody opens the file with the parameters, and offers a copy to those who only need the rest.
+        let plan_file = path_in("BONFIRE_PARAMS").map(|file| {
+            let copy = file.with_extension("copy");
+            if copy.exists() { copy } else { file }
+        });
+        let plan: Plan = read_json(plan_file)?;
+        let metrics_file = path_in("BONFIRE_METRICS");
+        // By hand, these variables may belong to another launcher.
+        let (rank, workers) = match metrics_file {
+            Some(_) => (number_in("RANK")?, number_in("WORLD_SIZE")?),
+            None => (None, None),
+        };
+        let workers = workers.map_or(1, NonZeroUsize::get);
+        let virtual_shards = number_in("BONFIRE_VIRTUAL_SHARDS")?.or(plan.virtual_shards);
+        Ok(Trial {
+            rank: rank.unwrap_or(0),
+            workers,
+            virtual_shards: virtual_shards.map_or(workers, NonZeroUsize::get),
+            seed: number_in("BONFIRE_SEED")?.unwrap_or(DEFAULT_SEED),
+            epochs: plan.epochs.filter(|_| !plan.by_steps),
+            resume: path_in("BONFIRE_RESUME"),
+            stop_file: path_in("BONFIRE_STOP"),
+            has_sigterm: OnceLock::new(),
+            metrics_file,
+            saves_folder: path_in("BONFIRE_SAVES"),
+            schedule: Mutex::new(plan.saves),
+            followed: Mutex::default(),
+        })
+    }
+
+    /// Whether the program was started without bonfire.
+    ///
+    /// ```no_run
+    /// # let trial = bonfire_trial::Trial::current()?;
+    /// let shows_progress_bar = trial.is_by_hand();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn is_by_hand(&self) -> bool {
+        self.metrics_file.is_none()
+    }
+
+    /// The number of this worker, from 0. Only the metrics and checkpoints of worker 0 count.
+    ///
+    /// ```no_run
+    /// # let trial = bonfire_trial::Trial::current()?;
+    /// let validates = trial.rank() == 0;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn rank(&self) -> usize {
+        self.rank
+    }
+
+    /// The number of processes that train together. It may be another one when the trial continues.
+    ///
+    /// ```no_run
+    /// # let trial = bonfire_trial::Trial::current()?;
+    /// assert!(trial.rank() < trial.workers());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn workers(&self) -> usize {
+        self.workers
+    }
+
+    /// The number of parts of each batch: `train.virtual_shards`, or by hand `BONFIRE_VIRTUAL_SHARDS`.
+    ///
+    /// ```no_run
+    /// # let trial = bonfire_trial::Trial::current()?;
+    /// let rows_per_pass = 64 / trial.virtual_shards();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn virtual_shards(&self) -> usize {
+        self.virtual_shards
+    }
+
+    /// The parameter `seed` or else `train.seed`; by hand `BONFIRE_SEED`. The default is 17.
+    ///
+    /// ```no_run
+    /// # let trial = bonfire_trial::Trial::current()?;
+    /// let seed_of_weights: u64 = trial.seed();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// The epochs of a whole training, if the spec plans them.
+    ///
+    /// ```no_run
+    /// # let trial = bonfire_trial::Trial::current()?;
+    /// let epochs = trial.epochs().unwrap_or(10);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn epochs(&self) -> Option<usize> {
+        self.epochs
+    }
+
+    /// The folder that [`Trial::save`] has filled, if the trial continues. By hand, `BONFIRE_RESUME` may name an exported checkpoint.
+    ///
+    /// ```no_run
+    /// # let trial = bonfire_trial::Trial::current()?;
+    /// if let Some(folder) = trial.resume() {
+    ///     let weights = std::fs::read(folder.join("weights"))?;
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn resume(&self) -> Option<&Path> {
+        self.resume.as_deref()
+    }
+
+    /// Whether to save and call [`Trial::exit_stopped`]. Several workers must agree on that with `Group::any`.
+    ///
+    /// In a trial, SIGTERM no longer ends the process after the first call, so call this after each step.
+    ///
+    /// ```no_run
+    /// # let trial = bonfire_trial::Trial::current()?;
+    /// while !trial.should_stop() {
+    ///     // train a step
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn should_stop(&self) -> bool {
+        let catch_sigterm = || {
+            let flag = Arc::default();
+            // If this fails, SIGTERM ends the process, and the trial continues from its last checkpoint.
+            let _ = signal_hook::flag::register(signal_hook::consts::SIGTERM, Arc::clone(&flag));
+            flag
+        };
+        self.stop_file.is_some()
+            && (self
+                .has_sigterm
+                .get_or_init(catch_sigterm)
+                .load(Ordering::Relaxed)
+                || self.has_order_to_stop())
+    }
+
+    /// Ends a process that has saved because of [`Trial::should_stop`]. Unlike a return from `main`, this never counts as a completed trial.
+    ///
+    /// ```no_run
+    /// # let trial = bonfire_trial::Trial::current()?;
+    /// if trial.should_stop() {
+    ///     // save, and then:
+    ///     trial.exit_stopped();
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn exit_stopped(&self) -> ! {
+        // Another worker may have had its order first. Until this one has it, exit code 0 would mean that the training is complete.
+        if self.wait_for_order(ORDER_WAIT_MAX) {
+            process::exit(0);
+        }
+        eprintln!("stopped by a SIGTERM that did not come from bonfire");
+        process::exit(1)
+    }
+
+    /// Returns whether the worker has told this process to stop.
+    pub(crate) fn wait_for_order(&self, time_max: Duration) -> bool {
+        let deadline = Instant::now() + time_max;
+        while self.stop_file.is_some() && !self.has_order_to_stop() && Instant::now() < deadline {
+            thread::sleep(ORDER_CHECK_INTERVAL);
+        }
+        self.has_order_to_stop()
+    }
+
+    pub(crate) fn has_order_to_stop(&self) -> bool {
+        self.stop_file.as_ref().is_some_and(|file| file.exists())
+    }
+}
+
+pub(crate) fn path_in(variable: &str) -> Option<PathBuf> {
+    env::var_os(variable)
+        .filter(|value| !value.is_empty())
+        .map(PathBuf::from)
+}
+
+fn number_in<N: FromStr<Err: std::error::Error>>(variable: &str) -> Result<Option<N>> {
+    let text = env::var(variable).ok().filter(|text| !text.is_empty());
+    let parse = |text: String| {
+        text.parse()
+            .map_err(|e| Error::cannot("read", format!("the number in {variable}={text}"), e))
+    };
+    text.map(parse).transpose()
+}
+
+pub(crate) fn read_json<T: DeserializeOwned + Default>(file: Option<PathBuf>) -> Result<T> {
+    let Some(file) = file else {
+        return Ok(T::default());
+    };
+    let text = fs::read_to_string(&file).map_err(|e| Error::cannot("read", file.display(), e))?;
+    serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        .map_err(|e| Error::cannot("read", file.display(), e))
+}
