@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
-# Format, lints and types of Rust, Python, JavaScript and the workflows; the dependencies, as deny.toml says.
+# Format, lints and types of Rust, Python, JavaScript and the workflows; the dependencies, as deny.toml says; the site of the manual.
 # BONFIRE_ADVISORIES=1 also downloads the RustSec database, and checks for its advisories.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 
 cargo fmt --all --check
-rustfmt --check --edition 2024 patches/*/src/lib.rs
+rustfmt --check --edition 2024 patches/*/src/lib.rs examples/tch/src/main.rs
+(cd rust && cargo fmt --check)
 cargo clippy --workspace --all-targets --locked -- -D warnings
+scripts/rust-crates.sh build --all-targets
 
 ruff() {
   scripts/python.sh -m ruff format --check "$@"
@@ -15,13 +17,17 @@ ruff() {
 }
 for_programs=(crates/launch/python/*.py worker/src/executor/program/start/environment)
 ruff tests bench/peers python examples/{fsdp,large-dataset,notebook,pytorch,random-forest,scikit-learn,torchrun,transformers}
-ruff --config tests/pyproject.toml crates/engine/tests/autocast examples/spark bench/{gpu_calls,pretrained,store,workers}.py package "${for_programs[@]}"
+ruff --config tests/pyproject.toml crates/engine/tests/autocast examples/spark bench/{burn_trials,gpu_calls,pretrained,store,workers}.py package "${for_programs[@]}"
 scripts/python.sh -m mypy --strict python/bonfire package "${for_programs[@]}"
 scripts/python.sh -m mypy --strict --ignore-missing-imports examples/fsdp
 scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
 MYPYPATH=tests/soak/gpu:tests scripts/python.sh -m mypy --strict bench/gpu_calls.py
-MYPYPATH=tests scripts/python.sh -m mypy --strict bench/store.py bench/workers.py
+MYPYPATH=tests scripts/python.sh -m mypy --strict bench/burn_trials.py bench/store.py bench/workers.py
 MYPYPATH=tests/soak/pretrained scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/pretrained.py
+
+scripts/site.sh
+ruff --config tests/pyproject.toml scripts/site
+scripts/python.sh -m mypy --strict --python-executable "$CARGO_TARGET_DIR/python-site/bin/python" scripts/site
 
 oxlint="$CARGO_TARGET_DIR/oxlint-1.99.0"
 if [ ! -d "$oxlint" ] && command -v npm >/dev/null; then
@@ -56,6 +62,6 @@ else
   echo "the workflows are not checked: install actionlint or micromamba" >&2
 fi
 if command -v shellcheck >/dev/null; then
-  shellcheck scripts/{image,install-for-tests,lint,package,test}.sh
+  shellcheck scripts/{image,install-for-tests,lint,package,rust-crates,site,test}.sh
   shellcheck --external-sources --shell bash --severity warning scripts/soak.sh tests/support/soak.sh tests/soak/*/run.sh
 fi
