@@ -128,6 +128,23 @@ def test_two_processes_train_on_streamed_photographs(with_pytorch):
     assert document(reader, "sweep show last").get("warnings", []) == []
 
 
+def test_a_burn_project_has_the_same_weights_by_hand_and_on_two_machines(reader):
+    def checksum(output):
+        return re.search(r"checksum of the weights: (\d+)", output)[1]
+
+    reader.home = "first"
+    spec = (ROOT / "examples/burn/tune.yaml").read_text()
+    spec = spec.replace("trials: 12", "trials: 3").replace("min: 1,", "min: 3,")
+    # An optimised build of burn would take too long, so this has the tests' binary, and few images.
+    spec = re.sub("cargo build.*", f"install -D {needs.rust_programs()}/learner target/release/learner", spec)
+    reader.path("tune.yaml").write_text(spec + "    images: { values: [40] }\n    model.channels: { values: [2] }\n")
+    reader.open("docs/guides/burn.md")
+    alone = checksum(reader.follow(until="trial show"))
+    assert checksum(reader.follow(until="coordinator")) == alone and reader.path("best/model.bpk").exists()
+    reader.follow()
+    assert checksum(reader.run("bonfire trial logs best")) == alone
+
+
 def test_the_notebook_loads_its_best_model(reader):
     reader.open("docs/guides/notebook.md", {"trials=24": "trials=3"})
     cells = [block["text"] for block in reader.blocks if block["language"] == "python"]
@@ -138,6 +155,14 @@ def test_the_notebook_loads_its_best_model(reader):
         line.strip() for block in reader.blocks if block["language"] == "text" for line in block["text"].splitlines()
     ]
     assert match_output(shown, printed) is not None, printed
+
+
+def test_the_examples_of_tune_run_one_after_another(reader):
+    reader.open("docs/reference/python.md")
+    reader.path("cells.py").write_text("\n".join(block["text"] for block in reader.blocks))
+    printed = reader.run("python3 cells.py")
+    assert re.findall("warning: ([^,]*)", printed) == ["each trial changes its own copy of results"], printed
+    assert len(document(reader, "sweep list")) == 5  # two of the seven calls continue the first sweep
 
 
 def customers(numbers):
@@ -256,6 +281,8 @@ def test_a_sweep_is_submitted_with_curl_and_from_standard_input(reader):
         ("pytorch.md", "yaml", "examples/pytorch/tune.yaml"),
         ("multi-gpu.md", "python", "examples/large-dataset/train.py"),
         ("multi-gpu.md", "yaml", "examples/large-dataset/train.yaml"),
+        ("burn.md", "rust", "examples/burn/src/bin/learner.rs"),
+        ("burn.md", "yaml", "examples/burn/tune.yaml"),
         ("slurm.md", "toml", "configs/slurm/pool.toml"),
     ],
 )
