@@ -32,7 +32,11 @@ pub(super) fn judge_member_end(
             Some(Command::FailMember { id, end, at })
         }
         AttemptEnd::Yielded | AttemptEnd::Stopped if !is_first => {
-            Some(Command::Interrupt { id, at })
+            // A member without a slot has already ended, perhaps complete. A heartbeat that still lists the member gets an order to stop,
+            // and this second end only answers that order.
+            let members = cluster.fleet().members(id);
+            let has_slot = members.iter().any(|(other, _)| *other == member);
+            has_slot.then_some(Command::Interrupt { id, at })
         }
         _ => None,
     }

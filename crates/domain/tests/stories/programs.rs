@@ -225,6 +225,15 @@ fn a_program_is_not_resized_after_a_member_has_finished() {
 }
 
 #[test]
+fn a_finished_member_that_answers_a_late_order_to_stop_restarts_nothing() {
+    let mut story = start(2, "resources: { workers: 2 }\n");
+    end_member(&mut story, 1, 1, AttemptEnd::Reached);
+    end_member(&mut story, 1, 1, AttemptEnd::Stopped);
+    end_member(&mut story, 1, 0, AttemptEnd::Reached);
+    check_attempts(&story, "completed", &[1]);
+}
+
+#[test]
 fn a_program_gives_a_worker_to_a_sweep_with_higher_priority() {
     let mut story = start(2, ELASTIC);
     story.save(1, 0, 1, 0.5);
