@@ -120,7 +120,7 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
         self
     }
 
-    /// Makes the loader. Outside [`launch_trial`](crate::LaunchTrial::launch_trial), it gives whole batches on each worker.
+    /// Makes the loader. Outside [`launch_trial`](crate::LaunchTrial::launch_trial), each worker gets [`Order::whole_batches`].
     ///
     /// ```no_run
     /// # fn example(builder: bonfire_burn::DataLoaderBuilder<f32, burn::Tensor<1>>) {

@@ -131,6 +131,9 @@ impl Order {
 
     /// All steps of an epoch for a worker that does them alone, as in a validation. Each batch is a single shard.
     ///
+    /// The sizes of the batches differ by at most one row. A mean over batches, such as burn's `LossMetric`, would otherwise give the few
+    /// rows of a short last batch as much weight as a full batch.
+    ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
     /// for batch in bonfire_trial::Order::new(10_000, 256).whole_batches(trial, 1)? {
@@ -139,7 +142,19 @@ impl Order {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn whole_batches(&self, trial: &Trial, epoch: usize) -> Result<Vec<Batch>> {
-        self.divide(trial.seed(), epoch, 0, 1, 0..1)
+        let mut batches = self.divide(trial.seed(), epoch, 0, 1, 0..1)?;
+        let rows = Vec::from_iter(
+            batches
+                .iter()
+                .flat_map(|batch| &batch.shards[0].rows)
+                .copied(),
+        );
+        let count = batches.len();
+        for (index, batch) in batches.iter_mut().enumerate() {
+            batch.positions = part(&(0..self.rows), index, count);
+            batch.shards[0].rows = rows[batch.positions.clone()].to_vec();
+        }
+        Ok(batches)
     }
 
     fn divide(

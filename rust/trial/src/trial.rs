@@ -11,6 +11,7 @@ use std::{env, fs, process, thread};
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::schedule::Schedule;
 use crate::{Error, Result};
@@ -53,6 +54,31 @@ struct Plan {
     by_steps: bool,
     virtual_shards: Option<NonZeroUsize>,
     saves: Schedule,
+    parameters: Value,
+    /// This and `parent` are only in the output of `bonfire trial show`, with which a trial is repeated by hand.
+    spec: Value,
+    parent: Value,
+}
+
+impl Plan {
+    fn seed(&self) -> u64 {
+        let seeds = [&self.parameters["seed"], &self.spec["train"]["seed"]];
+        seeds
+            .into_iter()
+            .find_map(Value::as_u64)
+            .unwrap_or(DEFAULT_SEED)
+    }
+
+    fn virtual_shards(&self) -> Option<NonZeroUsize> {
+        let workers = &self.spec["resources"]["workers"];
+        let counts = [
+            &self.spec["train"]["virtual_shards"],
+            &workers["max"],
+            workers,
+        ];
+        self.virtual_shards
+            .or_else(|| NonZeroUsize::new(counts.into_iter().find_map(Value::as_u64)? as usize))
+    }
 }
 
 impl Trial {
@@ -81,14 +107,20 @@ impl Trial {
             None => (None, None),
         };
         let workers = workers.map_or(1, NonZeroUsize::get);
-        let virtual_shards = number_in("BONFIRE_VIRTUAL_SHARDS")?.or(plan.virtual_shards);
+        let virtual_shards = number_in("BONFIRE_VIRTUAL_SHARDS")?.or(plan.virtual_shards());
+        let resume = path_in("BONFIRE_RESUME");
+        if !plan.parent.is_null() && resume.is_none() {
+            eprintln!(
+                "warning: BONFIRE_PARAMS describes a fork, which has begun with its parent's weights: export that checkpoint, and name it in BONFIRE_RESUME"
+            );
+        }
         Ok(Trial {
             rank: rank.unwrap_or(0),
             workers,
             virtual_shards: virtual_shards.map_or(workers, NonZeroUsize::get),
-            seed: number_in("BONFIRE_SEED")?.unwrap_or(DEFAULT_SEED),
+            seed: number_in("BONFIRE_SEED")?.unwrap_or(plan.seed()),
             epochs: plan.epochs.filter(|_| !plan.by_steps),
-            resume: path_in("BONFIRE_RESUME"),
+            resume,
             stop_file: path_in("BONFIRE_STOP"),
             has_sigterm: OnceLock::new(),
             metrics_file,

@@ -1,6 +1,7 @@
 """Programs with bonfire-burn. The answers come from burn's own Learner, and from the same binary by hand."""
 
 import json
+import subprocess
 from contextlib import closing
 
 import pytest
@@ -56,6 +57,38 @@ def test_shards_give_the_gradients_and_statistics_of_whole_batches(variants, tmp
     command, parameters = [variants, "sorted", "sgd", switch], SMALL | {"model.dropout": 0, "lr": 0.1}
     whole = printed(by_hand(tmp_path, [*command, "plain"], parameters), tensor)
     assert printed(by_hand(tmp_path, command, parameters, shards=3), tensor) == pytest.approx(whole, abs=1e-5)
+
+
+def test_the_loss_of_a_validation_does_not_depend_on_the_batch_size(variants, tmp_path):
+    def loss(batch_size):
+        unchanged = {"images": 70, "epochs": 1, "lr": 1e-30, "batch_size": batch_size}
+        by_hand(tmp_path, [variants, "sorted", "frozen-norms"], SMALL | unchanged)
+        return losses_in_files(tmp_path)
+
+    assert loss(13) == pytest.approx(loss(14))  # of 14 rows
+
+
+def test_a_trial_without_planned_epochs_can_be_trained_longer(fleet, variants, tmp_path):
+    trial = fleet.submit([variants], SMALL | {"epochs": 1}, train={"virtual_shards": 1})
+    fleet.complete(trial)
+    fleet.run("trial", "resume", trial, "--epochs", "2")
+    assert fleet.ended(trial)["epochs"] == 2
+    expected = printed(by_hand(tmp_path, [variants], SMALL | {"epochs": 2}))
+    assert printed(fleet.log(trial).split("continues after")[1]) == expected
+
+
+@pytest.mark.parametrize(("parameters", "workers"), [({}, 2), ({"seed": 5}, {"min": 1, "max": 3})])
+def test_the_document_of_a_trial_repeats_it_by_hand(fleet, variants, tmp_path, parameters, workers):
+    parameters = SMALL | parameters | {"epochs": 1}
+    trial = fleet.submit([variants], parameters, train={"seed": 3}, resources={"workers": workers})
+    (tmp_path / "trial.json").write_text(json.dumps(fleet.ended(trial)))
+    output = subprocess.check_output([variants], cwd=tmp_path, env={"BONFIRE_PARAMS": "trial.json"}, text=True)
+    assert printed(output) == printed(fleet.complete(trial))
+
+    fleet.run("checkpoint", "export", trial, tmp_path / "last")
+    other = fleet.submit(["env", f"BONFIRE_RESUME={tmp_path}/last", variants.with_name("learner")], SMALL)
+    fleet.ended(other)
+    assert "build-changed" in [warning["topic"] for warning in fleet.sweep(other)["warnings"]]
 
 
 @pytest.mark.parametrize(("name", "workers"), [("learner", 1), ("learner", 2), ("own-loop", 2)])

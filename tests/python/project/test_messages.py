@@ -57,7 +57,7 @@ COMMANDS_OF = {
 # What stands before a flag of another program, or is such a flag.
 FOREIGN = re.compile(
     r"mlflow server| -- python|tensorboard --|tar c? ?--|curl |kubectl |aws s|torchrun's"
-    r"|--features|--nodes|--gpus all|\[--"
+    r"|cargo build --|--features|--nodes|--gpus all|\[--"
 )
 # Many commands read files, but only these have flags for it.
 READING = "(with init or dataset add: "

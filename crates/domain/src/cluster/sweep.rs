@@ -213,11 +213,15 @@ impl Sweep {
     pub fn spec_of(&self, trial: &Trial) -> Cow<'_, Spec> {
         let epochs = u32::try_from(trial.target_epoch).unwrap_or(u32::MAX);
         let repeat = self.repeat(trial.number);
-        if epochs <= self.spec.train.epochs && repeat.is_none() {
+        // Without planned epochs or a population, only a user sets a target. A Rust program trains to that target only if it is planned.
+        let is_open = !self.spec.has_planned_length() && self.spec.has_settings_for_rust();
+        let is_chosen = is_open && self.scheduler.kind().population().is_none();
+        let planned = if is_chosen { 0 } else { self.spec.train.epochs };
+        if epochs.max(planned) == self.spec.train.epochs && repeat.is_none() {
             return Cow::Borrowed(&self.spec);
         }
         let mut spec = Spec::clone(&self.spec);
-        spec.train.epochs = epochs.max(spec.train.epochs);
+        spec.train.epochs = epochs.max(planned);
         spec.train.seed = repeat.map_or(spec.train.seed, |repeat| repeat.seed);
         Cow::Owned(spec)
     }

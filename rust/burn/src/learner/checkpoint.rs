@@ -30,6 +30,8 @@ pub struct State {
     /// All random numbers follow from this and from the position.
     pub seed: u64,
     pub virtual_shards: usize,
+    /// Tells the builds of a program apart.
+    pub build: Option<u64>,
     /// The number of training rows and the seed that shuffles them, from the first epoch on.
     pub rows: Option<(usize, Option<u64>)>,
     /// Epochs that are trained and validated.

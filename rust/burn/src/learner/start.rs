@@ -1,5 +1,8 @@
 //! Brings all workers to the same state, from a checkpoint or from the beginning, and checks that they have the same rows.
 
+use std::fs::File;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::io::Read;
 use std::path::Path;
 use std::time::Instant;
 
@@ -63,6 +66,7 @@ impl<'a, M: LearnerModel> Training<'a, M> {
             None => training.initialize()?,
         }
         training.state.virtual_shards = trial.virtual_shards();
+        training.state.build = build_hash();
         Ok(training)
     }
 
@@ -91,6 +95,13 @@ impl<'a, M: LearnerModel> Training<'a, M> {
                 "the training continues with {new} virtual shards instead of {old}, so its weights will differ from those of an undisturbed one: set train.virtual_shards to the most workers that a trial may get"
             );
             self.trial.warn("virtual-shards", &text)?;
+        }
+        if state.build != build_hash() {
+            let text = format!(
+                "the checkpoint and the values up to epoch {} are from another build of the program: if the model or its metrics have changed, submit a new sweep",
+                state.epochs
+            );
+            self.trial.warn("build-changed", &text)?;
         }
         if self.trial.rank() == 0 {
             println!(
@@ -133,4 +144,14 @@ impl<'a, M: LearnerModel> Training<'a, M> {
         }
         Ok(numbers)
     }
+}
+
+/// The first page of a binary has the sizes of its segments, and the linker's build id, which is a hash of the whole binary.
+fn build_hash() -> Option<u64> {
+    let mut page = [0; 4_096];
+    File::open("/proc/self/exe")
+        .ok()?
+        .read_exact(&mut page)
+        .ok()?;
+    Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(page))
 }

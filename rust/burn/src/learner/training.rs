@@ -263,6 +263,9 @@ impl<M: LearnerModel> Training<'_, M> {
             let text = "early_stopping reads a metric of Split::Train, which covers only the rows that the first worker has trained since its start. So the trial may end at another epoch than by hand: use Split::Valid";
             self.trial.warn("train-metric", text)?;
         }
+        if has_converged && !self.trial.is_by_hand() {
+            println!("the program's early_stopping ends the training after epoch {epoch}");
+        }
         Ok(has_converged)
     }
 

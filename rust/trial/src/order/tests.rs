@@ -85,6 +85,18 @@ fn each_seed_and_epoch_has_other_rows_and_random_numbers() {
 }
 
 #[test]
+fn a_validation_has_each_row_once_and_no_short_last_batch() {
+    for (batch_size, expected) in [(9, &[5, 5][..]), (3, &[2, 3, 2, 3]), (99, &[10])] {
+        let batches = Order::new(10, batch_size)
+            .whole_batches(Trial::current().unwrap(), 1)
+            .unwrap();
+        let sizes = Vec::from_iter(batches.iter().map(|batch| batch.shards[0].rows.len()));
+        assert_eq!(sizes, expected);
+        assert_eq!(rows_of(&batches), Vec::from_iter(0..10));
+    }
+}
+
+#[test]
 fn the_order_of_paused_trials_stays() {
     let order = Order::new(10, 4).shuffle(1);
     let [plain, files] = [order.clone(), in_pieces(order, 3, 1)]
