@@ -93,7 +93,8 @@ def test_a_range_from_0_to_1_and_a_summary_that_matches_get_warnings(tmp_path):
 
 
 def test_one_bar_for_all_epochs_gets_a_warning(tmp_path):
-    script = r"for n in 1 2 3 4; do sleep 0.5; printf '\rloss %s' $n; echo $n > last.pt; done; echo"
+    # The warning needs three saves. On a busy machine, the worker misses some saves that are so soon overwritten.
+    script = r"for n in $(seq 12); do sleep 0.5; printf '\rloss %s' $n; echo $n > last.pt; done; echo"
     spec = {"metrics": PRINTED, "search": grid(seed=[1]), "checkpoint": {"files": "last.pt"}}
     write_spec(tmp_path, files=[], command=["sh", "-c", script], **spec)
     assert "single-value" in warnings_of(tmp_path, "run", "tune.yaml")
