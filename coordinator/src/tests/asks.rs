@@ -180,7 +180,8 @@ async fn clients_keep_their_trials_after_a_restart_or_pause() {
     first_start.fleet.submit(external(2)).await.unwrap();
     let first = first_start.fleet.ask(ask(5)).await.unwrap();
     first_start.stop().await;
-    let coordinator = start(&dir).await;
+    // Any other coordinator moves the deadline if the restart is slow enough to count as an outage.
+    let coordinator = start_with(&dir, |config| config.for_command = true).await;
     assert_eq!(
         coordinator.fleet.ask(ask(5)).await.unwrap().json,
         first.json
