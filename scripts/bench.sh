@@ -51,6 +51,14 @@ if [ "${1:-}" = collective ] && [[ "${2:-}" = G[789] ]]; then
   PYTHONPATH=tests exec scripts/python.sh bench/workers.py "${@:2}"
 fi
 
+if [ "${1:-}" = burn ]; then
+  # A further argument is --pairs N. BONFIRE_BIN may name a binary that is already built.
+  [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
+  export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}"
+  scripts/rust-crates.sh build --release --bin variants >&2
+  PYTHONPATH=tests exec scripts/python.sh bench/burn_trials.py "$CARGO_TARGET_DIR/rust/release/variants" "${@:2}"
+fi
+
 if [ "${1:-}" = pretrained ]; then
   # Further arguments are IDs and --pairs N. BONFIRE_BIN may name a binary that is already built.
   [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
