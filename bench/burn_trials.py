@@ -1,4 +1,4 @@
-"""L1: a step of a burn project as a trial, beside burn's plain Learner. L2: two workers beside one, with a core each."""
+"""L1: a step of a burn project as a trial, beside burn's Learner. L2: two workers beside one, with a core each."""
 
 import argparse
 import os

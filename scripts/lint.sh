@@ -8,7 +8,8 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 cargo fmt --all --check
 rustfmt --check --edition 2024 patches/*/src/lib.rs examples/tch/src/main.rs
 (cd rust && cargo fmt --check)
-cargo clippy --workspace --all-targets --locked -- -D warnings
+# Every wheel has `cuda`. With `tch/doc-only`, `torch` needs no LibTorch. `scripts/soak.sh features` checks the other sets of features.
+cargo clippy --workspace --all-targets --locked --features bonfire/cuda,bonfire/torch,tch/doc-only -- -D warnings
 scripts/rust-crates.sh build --all-targets
 
 ruff() {
