@@ -1,22 +1,26 @@
 //! Self-attention in tiles of 16 queries. The matrix of all scores is never stored: the backward pass computes each tile again.
 //!
-//! A tile has one line per key and one lane per query. So the softmax needs no sums across a vector, and the tile is already packed as
-//! the right side of a product.
+//! A tile has one line per key and one lane per query. So the softmax needs no sums across a vector.
 //!
 //! Source: Dao et al. 2022, <https://arxiv.org/abs/2205.14135>. Here a tile holds all keys, because it takes only 64 bytes for each.
 
+mod products;
+mod softmax;
+
 use std::array::from_fn;
+use std::ops::Range;
 
 use burn::nn::attention::{MultiHeadAttention, generate_autoregressive_mask};
 use burn::tensor::{Bool, Tensor};
 
 use super::dropout::DropoutMask;
 use super::linear::linear;
-use super::matmul::{Matrix, add_product, offsets};
+use super::lines::{Line, transpose};
 use super::operation::{has_kernels, operation};
-use super::panels::{Line, Packed, Panels};
 use super::plain_attention::plain_attention;
-use super::vector::{LANES, LIGHT_CHUNK, exp, generate, larger, map_tasks};
+use super::vector::{LANES, LIGHT_CHUNK, generate, map_tasks};
+use products::{ROWS, add_by_lanes, add_by_lines};
+use softmax::{softmax, softmax_gradient};
 
 /// The positions that a query must not attend to.
 #[derive(Clone, Copy, Debug)]
@@ -54,10 +58,6 @@ pub fn self_attention(layer: &MultiHeadAttention, x: Tensor<3>, mask: Mask<'_>) 
         },
         masked_score: layer.min_float as f32,
         dropout: DropoutMask::draw(&layer.dropout, &device),
-        lanes: offsets(LANES, 1),
-        lines: offsets(positions, LANES),
-        features: offsets(layer.d_k, 1),
-        keys: offsets(positions, layer.d_k),
     };
     let inputs = [&layer.query, &layer.key, &layer.value].map(|layer| linear(layer, x.clone()));
     let inputs = inputs.map(Tensor::into_dispatch);
@@ -90,13 +90,11 @@ struct Attention {
     is_padding: Vec<bool>,
     masked_score: f32,
     dropout: Option<DropoutMask>,
-    /// The offsets of the columns and the rows in a tile.
-    lanes: Vec<usize>,
-    lines: Vec<usize>,
-    /// The offsets of the columns and the rows in the keys or the values of a head.
-    features: Vec<usize>,
-    keys: Vec<usize>,
 }
+
+/// The queries, keys or values of a head, or their gradient. A panel has [`LANES`] features, in one line for each position. The panels
+/// follow each other, and zeros fill up the features and the positions to a multiple of [`LANES`].
+type Panels = Vec<Line>;
 
 /// Up to [`LANES`] queries of a head.
 #[derive(Clone, Copy)]
@@ -111,43 +109,74 @@ struct Tile {
 }
 
 impl Attention {
-    /// Calls `work` for each head of each row. Its inputs and outputs have the shape `[positions, width]`.
+    /// Calls `work` for each head of each row.
     #[inline(always)]
     fn each_head<const I: usize, const O: usize>(
         &self,
         inputs: [&[f32]; I],
-        work: impl Fn(usize, [Vec<f32>; I]) -> [Vec<f32>; O] + Sync,
+        work: impl Fn(usize, &[Panels; I]) -> [Panels; O] + Sync,
     ) -> [Vec<f32>; O] {
-        let (width, all) = (self.width, self.heads * self.width);
+        let row = self.positions * self.heads * self.width;
         let results = map_tasks(
             0..self.is_padding.len() / self.positions * self.heads,
             #[inline(always)]
             |_, head| {
-                let start = head / self.heads * self.positions * all + head % self.heads * width;
-                let inputs = inputs.map(|input| {
-                    let mut values = Vec::with_capacity(self.positions * width);
-                    for position in input[start..].chunks(all).take(self.positions) {
-                        values.extend_from_slice(&position[..width]);
-                    }
-                    values
-                });
-                work(head, inputs)
+                let (start, mut packed) = (head / self.heads * row, [(); I].map(|()| self.zeros()));
+                for (panels, input) in packed.iter_mut().zip(inputs) {
+                    let input = &input[start..][..row];
+                    self.each_line(
+                        head % self.heads,
+                        #[inline(always)]
+                        |line, features| panels[line].read_from(&input[features]),
+                    );
+                }
+                work(head, &packed)
             },
         );
         from_fn(|output| {
-            let row = self.positions * all;
             let chunk = LIGHT_CHUNK.div_ceil(row) * row;
-            generate(inputs[0].len(), chunk, |start, values: &mut [f32]| {
-                let of_rows = results.chunks(self.heads).skip(start / row);
-                for (values, heads) in values.chunks_mut(row).zip(of_rows) {
-                    for (values, start) in values.chunks_mut(all).zip(&self.keys) {
-                        for (values, head) in values.chunks_mut(width).zip(heads) {
-                            values.copy_from_slice(&head[output][*start..][..width]);
+            generate(
+                inputs[0].len(),
+                chunk,
+                #[inline(always)]
+                |start, values: &mut [f32]| {
+                    let of_rows = results.chunks(self.heads).skip(start / row);
+                    for (values, heads) in values.chunks_mut(row).zip(of_rows) {
+                        for (head, results) in heads.iter().enumerate() {
+                            self.each_line(
+                                head,
+                                #[inline(always)]
+                                |line, features| {
+                                    results[output][line].write_to(&mut values[features])
+                                },
+                            );
                         }
                     }
-                }
-            })
+                },
+            )
         })
+    }
+
+    /// Calls `work` with the index of each line in the [`Panels`] of a head, and with the place of the line's features in a row of the
+    /// batch. That row has the shape `[positions, heads, width]`.
+    #[inline(always)]
+    fn each_line(&self, head: usize, mut work: impl FnMut(usize, Range<usize>)) {
+        for position in 0..self.positions {
+            let start = (position * self.heads + head) * self.width;
+            for panel in 0..self.width.div_ceil(LANES) {
+                let end = start + self.width.min((panel + 1) * LANES);
+                work(panel * self.lines() + position, start + panel * LANES..end);
+            }
+        }
+    }
+
+    /// Number of lines in a panel.
+    fn lines(&self) -> usize {
+        self.positions.next_multiple_of(LANES)
+    }
+
+    fn zeros(&self) -> Panels {
+        vec![Line::default(); self.width.div_ceil(LANES) * self.lines()]
     }
 
     fn tiles(&self, head: usize) -> impl Iterator<Item = Tile> {
@@ -163,39 +192,35 @@ impl Attention {
     }
 
     #[inline(always)]
-    fn forward(&self, head: usize, [q, k, v]: [Vec<f32>; 3]) -> [Vec<f32>; 1] {
-        let mut y = vec![0.0; q.len()];
+    fn forward(&self, head: usize, [q, k, v]: &[Panels; 3]) -> [Panels; 1] {
+        let mut y = self.zeros();
         for tile in self.tiles(head) {
-            let mut weights = self.weights(tile, &q, &k);
+            let mut weights = self.weights(tile, q, k);
             self.drop_out(tile, &mut weights);
-            self.sum_over_keys(tile, &v, &weights, &mut y);
+            self.sum_over_keys(tile, v, &weights, &mut y);
         }
         [y]
     }
 
     #[inline(always)]
-    fn backward(&self, head: usize, [q, k, v, dy]: [Vec<f32>; 4]) -> [Vec<f32>; 3] {
-        let [mut dq, mut dk, mut dv] = [(); 3].map(|()| vec![0.0; q.len()]);
-        let scale = self.scale();
+    fn backward(&self, head: usize, [q, k, v, dy]: &[Panels; 4]) -> [Panels; 3] {
+        let [mut dq, mut dk, mut dv] = [(); 3].map(|()| self.zeros());
         for tile in self.tiles(head) {
-            let mut weights = self.weights(tile, &q, &k);
+            let mut weights = self.weights(tile, q, k);
             // First the gradient of the weights, then that of the scores.
-            let mut gradient = self.dot_products(tile, &dy, &v);
+            let mut gradient = self.dot_products(tile, dy, v);
             self.drop_out(tile, &mut gradient);
-            let mut mean = [0.0; LANES];
-            for (gradient, weight) in gradient.lines.iter().zip(&weights.lines) {
-                mean = from_fn(|lane| gradient.0[lane].mul_add(weight.0[lane], mean[lane]));
+            softmax_gradient(&mut gradient[..tile.keys], &weights, self.scale());
+            // The score of padding is a constant. It has a weight only if all keys are padding.
+            for (gradient, is_padding) in gradient.iter_mut().zip(self.padding_of(tile)) {
+                if *is_padding {
+                    *gradient = Line::default();
+                }
             }
-            let lines = gradient.lines.iter_mut().zip(&weights.lines);
-            for ((gradient, weight), is_padding) in lines.zip(self.padding_of(tile)) {
-                let scale = if *is_padding { 0.0 } else { scale };
-                gradient.0 =
-                    from_fn(|lane| (gradient.0[lane] - mean[lane]) * weight.0[lane] * scale);
-            }
-            self.sum_over_keys(tile, &k, &gradient, &mut dq);
-            self.sum_over_queries(tile, &q, &gradient, &mut dk);
+            self.sum_over_keys(tile, k, &gradient, &mut dq);
+            self.sum_over_queries(tile, q, &gradient, &mut dk);
             self.drop_out(tile, &mut weights);
-            self.sum_over_queries(tile, &dy, &weights, &mut dv);
+            self.sum_over_queries(tile, dy, &weights, &mut dv);
         }
         [dq, dk, dv]
     }
@@ -210,93 +235,81 @@ impl Attention {
 
     /// The softmax of the scores.
     #[inline(always)]
-    fn weights(&self, tile: Tile, q: &[f32], k: &[f32]) -> Panels {
+    fn weights(&self, tile: Tile, q: &Panels, k: &Panels) -> Vec<Line> {
         let (mut scores, scale) = (self.dot_products(tile, q, k), self.scale());
-        let mut largest = [f32::NEG_INFINITY; LANES];
-        let lines = scores.lines.iter_mut().zip(self.padding_of(tile));
+        for score in bytemuck::cast_slice_mut::<_, f32>(&mut scores) {
+            *score *= scale;
+        }
+        let lines = scores.iter_mut().zip(self.padding_of(tile));
         for (key, (line, is_padding)) in lines.enumerate() {
             // The key is hidden from so many queries at the start of the tile.
             let hidden = match (*is_padding, self.is_causal) {
-                (true, _) => LANES as i32,
-                (false, true) => key.saturating_sub(tile.first) as i32,
-                (false, false) => 0,
+                (true, _) => LANES,
+                (false, true) if key > tile.first => key - tile.first,
+                (false, _) => continue,
             };
-            line.0 = from_fn(|lane| match (lane as i32) < hidden {
-                true => self.masked_score,
-                false => line.0[lane] * scale,
-            });
-            largest = from_fn(|lane| larger(largest[lane], line.0[lane]));
+            line.0[..hidden].fill(self.masked_score);
         }
-        let mut sum = Line::default();
-        for line in &mut scores.lines {
-            for (score, largest) in line.0.iter_mut().zip(largest) {
-                *score = exp(*score - largest);
-            }
-            sum = sum.plus(*line);
-        }
-        let factors = sum.0.map(f32::recip);
-        for line in &mut scores.lines {
-            line.0 = from_fn(|lane| line.0[lane] * factors[lane]);
-        }
+        softmax(&mut scores[..tile.keys]);
         scores
     }
 
     #[inline(always)]
-    fn drop_out(&self, tile: Tile, values: &mut Panels) {
+    fn drop_out(&self, tile: Tile, values: &mut [Line]) {
         let Some(mask) = self.dropout else { return };
-        for (key, line) in values.lines.iter_mut().enumerate() {
-            let first = ((tile.head * self.positions + key) * self.positions + tile.first) as u32;
-            for (lane, value) in line.0.iter_mut().enumerate() {
-                *value *= mask.factor(first.wrapping_add(lane as u32));
-            }
+        let first = (tile.head * self.positions * self.positions + tile.first) as u32;
+        for (index, value) in bytemuck::cast_slice_mut::<_, f32>(values)
+            .iter_mut()
+            .enumerate()
+        {
+            let (key, query) = (index as u32 / LANES as u32, index as u32 % LANES as u32);
+            let offset = key.wrapping_mul(self.positions as u32).wrapping_add(query);
+            *value *= mask.factor(first.wrapping_add(offset));
         }
     }
 
-    /// The rows of the tile's queries.
-    fn rows_of(&self, tile: Tile) -> std::ops::Range<usize> {
-        tile.first * self.width..(tile.first + tile.queries) * self.width
+    /// The dot product of each key's features with each query's features. Lines of zeros fill up the keys to a multiple of [`ROWS`].
+    #[inline(always)]
+    fn dot_products(&self, tile: Tile, by_query: &Panels, by_key: &Panels) -> Vec<Line> {
+        let mut features = vec![[Line::default(); LANES]; self.width.div_ceil(LANES)];
+        for (features, panel) in features.iter_mut().zip(by_query.chunks(self.lines())) {
+            let queries = &panel[tile.first..][..LANES];
+            transpose(from_fn(|query| &queries[query].0), features);
+        }
+        let mut products = vec![Line::default(); tile.keys.next_multiple_of(ROWS)];
+        let features = &features.as_flattened()[..self.width];
+        add_by_lines(by_key, self.lines(), features, &mut products);
+        products
     }
 
-    /// The matrix with a row for each key of the tile.
-    fn by_key<'a>(&'a self, tile: Tile, values: &'a [f32]) -> Matrix<'a> {
-        Matrix {
-            values,
-            rows: &self.keys[..tile.keys],
-            columns: &self.features,
+    /// Adds the weighted sum of the keys' features to those of each query.
+    fn sum_over_keys(&self, tile: Tile, by_key: &Panels, weights: &[Line], by_query: &mut Panels) {
+        for (keys, queries) in by_key
+            .chunks(self.lines())
+            .zip(by_query.chunks_mut(self.lines()))
+        {
+            add_by_lanes(
+                weights,
+                &keys[..tile.keys],
+                &mut queries[tile.first..][..LANES],
+            );
         }
     }
 
-    /// The dot product of each key's row with each query's row.
-    fn dot_products(&self, tile: Tile, by_query: &[f32], by_key: &[f32]) -> Panels {
-        let mut queries = Panels::of_transposed(&by_query[self.rows_of(tile)], self.width);
-        queries.width = LANES;
-        let mut lines = vec![Line::default(); tile.keys];
-        let output = bytemuck::cast_slice_mut(&mut lines);
-        add_product(self.by_key(tile, by_key), &queries, output);
-        let width = LANES;
-        Panels { lines, width }
-    }
-
-    /// Writes the weighted sum of the keys' rows to the row of each query.
-    fn sum_over_keys(&self, tile: Tile, by_key: &[f32], weights: &Panels, by_query: &mut [f32]) {
-        let mut sums = vec![[0.0; LANES]; self.width];
-        let left = self.by_key(tile, by_key).transposed();
-        add_product(left, weights, sums.as_flattened_mut());
-        for (lane, row) in (0..LANES).zip(by_query[self.rows_of(tile)].chunks_mut(self.width)) {
-            row.iter_mut()
-                .zip(&sums)
-                .for_each(|(to, sum)| *to = sum[lane]);
+    /// Adds the weighted sum of the queries' features to those of each key.
+    fn sum_over_queries(
+        &self,
+        tile: Tile,
+        by_query: &Panels,
+        weights: &[Line],
+        by_key: &mut Panels,
+    ) {
+        for (queries, keys) in by_query
+            .chunks(self.lines())
+            .zip(by_key.chunks_mut(self.lines()))
+        {
+            let queries = &queries[tile.first..][..tile.queries];
+            add_by_lines(weights, weights.len(), queries, &mut keys[..weights.len()]);
         }
-    }
-
-    /// Adds the weighted sum of the queries' rows to the row of each key.
-    fn sum_over_queries(&self, tile: Tile, by_query: &[f32], weights: &Panels, by_key: &mut [f32]) {
-        let left = Matrix {
-            values: bytemuck::cast_slice(&weights.lines),
-            rows: &self.lines[..tile.keys],
-            columns: &self.lanes[..tile.queries],
-        };
-        let right = Panels::of(&by_query[self.rows_of(tile)], self.width);
-        add_product(left, &right, &mut by_key[..tile.keys * self.width]);
     }
 }

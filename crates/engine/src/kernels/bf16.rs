@@ -13,14 +13,13 @@ use std::ops::Range;
 
 use burn::tensor::bf16;
 
-use super::matmul::{Matrix, Operands, TILE_ROWS, add_bias, offsets};
-use super::panels::{BLOCK_DEPTH, Line, Packed};
-use super::vector::{LANES, generate, vectorized};
+use super::matmul::{BLOCK_DEPTH, Matrix, Number, offsets};
+use super::panels::{Dense, with_panels};
+use super::tiles::{GROUP_ROWS, Operands};
+use super::vector::vectorized;
 
 /// Pairs in a block of the sum.
 const BLOCK_PAIRS: usize = BLOCK_DEPTH / 2;
-/// Rows of the left side that are stored together, if they are packed column by column: whole tiles, and whole vectors.
-const GROUP_ROWS: usize = 8 * TILE_ROWS;
 /// Fewer neighbouring values are copied faster one by one.
 const RUN_MIN: usize = 8;
 
@@ -74,140 +73,101 @@ fn interleave(first: &[bf16], second: &[bf16], pairs: &mut [f32]) {
     }
 }
 
-/// Like [`super::panels::Panels`], but a line has two rows of the matrix.
-pub(super) struct Pairs {
-    lines: Vec<Line>,
-    width: usize,
-}
-
-impl Packed for Pairs {
-    type Value = bf16;
-
-    fn of(values: &[bf16], width: usize) -> Pairs {
-        let (panels, zeros) = (width.div_ceil(LANES), vec![bf16::ZERO; width]);
-        let lines = generate(
-            (values.len() / width).div_ceil(2) * panels,
-            BLOCK_PAIRS * panels,
-            #[inline(always)]
-            |start, block: &mut [Line]| {
-                let depth = block.len() / panels;
-                let rows = values[start / panels * 2 * width..].chunks(2 * width);
-                for (index, rows) in rows.take(depth).enumerate() {
-                    let (first, second) = rows.split_at(width);
-                    let second = if second.is_empty() { &zeros } else { second };
-                    let (first, first_rest) = first.as_chunks::<LANES>();
-                    let (second, second_rest) = second.as_chunks::<LANES>();
-                    for (panel, (first, second)) in first.iter().zip(second).enumerate() {
-                        interleave(first, second, &mut block[panel * depth + index].0);
-                    }
-                    let last = &mut block[(panels - 1) * depth + index].0;
-                    interleave(first_rest, second_rest, last);
-                }
-            },
-        );
-        Pairs { lines, width }
+impl Number for bf16 {
+    #[inline(always)]
+    fn widen(self) -> f32 {
+        widen(self)
     }
 
-    fn of_transposed(values: &[bf16], depth: usize) -> Pairs {
-        let width = values.len() / depth;
-        let panels = width.div_ceil(LANES);
-        let lines = generate(
-            depth.div_ceil(2) * panels,
-            BLOCK_PAIRS * panels,
-            |start, block: &mut [Line]| {
-                let first = start / panels * 2;
-                let terms = first..depth.min(first + BLOCK_DEPTH);
-                let parts = block.chunks_mut(block.len() / panels);
-                for (part, rows) in parts.zip(values.chunks(depth * LANES)) {
-                    for (lane, row) in (0..LANES).zip(rows.chunks_exact(depth)) {
-                        let pairs = part.iter_mut().map(|line| &mut line.0[lane]);
-                        pair_up(&row[terms.clone()], pairs);
-                    }
-                }
-            },
-        );
-        Pairs { lines, width }
+    fn round(value: f32) -> bf16 {
+        round(value)
     }
 
-    fn width(&self) -> usize {
-        self.width
-    }
-
-    fn column_sums(&self) -> Vec<f32> {
-        let panels = self.width.div_ceil(LANES);
-        let mut sums = vec![Line::default(); panels];
+    fn multiply(
+        left: Matrix<'_, bf16>,
+        right: Dense<'_, bf16>,
+        bias: &[f32],
+        output: &mut [&mut [bf16]],
+    ) {
+        let mut sums = bias.repeat(output.len());
+        let mut sums: Vec<&mut [f32]> = sums.chunks_mut(bias.len()).collect();
         vectorized(
             #[inline(always)]
             || {
-                for block in self.lines.chunks(BLOCK_PAIRS * panels) {
-                    for (sum, part) in sums.iter_mut().zip(block.chunks(block.len() / panels)) {
-                        let mut of_part = Line::default();
-                        for line in part {
-                            for (sum, pair) in of_part.0.iter_mut().zip(line.0) {
-                                let [first, second] = halves(pair);
-                                *sum = *sum + first + second;
-                            }
-                        }
-                        *sum = sum.plus(of_part);
+                add_product(left, right, &mut sums, &instruction::add_block);
+                for (output, sums) in output.iter_mut().zip(&sums) {
+                    for (output, sum) in output.iter_mut().zip(sums.iter()) {
+                        *output = round(*sum);
                     }
                 }
             },
         );
-        bytemuck::cast_slice(&sums)[..self.width].to_vec()
-    }
-
-    #[inline(always)]
-    fn multiply(&self, left: Matrix<'_, bf16>, bias: Option<&[f32]>, output: &mut [bf16]) {
-        let mut sums = vec![0.0; output.len()];
-        add_bias(bias, &mut sums);
-        self.add_product(left, &mut sums, &instruction::add_product);
-        for (output, sum) in output.iter_mut().zip(sums) {
-            *output = round(sum);
-        }
     }
 }
 
-impl Pairs {
-    /// Packs the left side block by block, and calls `add` with each.
-    #[inline(always)]
-    fn add_product(&self, left: Matrix<'_, bf16>, output: &mut [f32], add: &dyn Fn(Operands<'_>)) {
-        let blocks = self.lines.chunks(BLOCK_PAIRS * self.width.div_ceil(LANES));
-        let pairs = left.columns.len().div_ceil(2).min(BLOCK_PAIRS);
-        let mut values = vec![0.0; left.rows.len().next_multiple_of(GROUP_ROWS) * pairs];
-        // The copy runs in the direction in which more values are neighbours.
-        let is_by_column = first_run(left.rows) > first_run(left.columns);
-        let (rows, places) = match is_by_column {
-            true => {
-                let place = |row| row / GROUP_ROWS * GROUP_ROWS * pairs + row % GROUP_ROWS;
-                let rows = (0..left.rows.len()).map(place).collect();
-                (rows, offsets(pairs, GROUP_ROWS))
-            }
-            false => (offsets(left.rows.len(), pairs), offsets(pairs, 1)),
+/// Packs both sides block by block, and calls `add` with each block.
+#[inline(always)]
+fn add_product(
+    left: Matrix<'_, bf16>,
+    right: Dense<'_, bf16>,
+    output: &mut [&mut [f32]],
+    add: &dyn Fn(Operands<'_, '_>),
+) {
+    let pairs = left.columns.len().div_ceil(2).min(BLOCK_PAIRS);
+    // A group of rows is stored together, if they are packed column by column.
+    let mut values = vec![0.0; left.rows.len().next_multiple_of(GROUP_ROWS) * pairs];
+    let is_by_column = left.is_by_column();
+    let (rows, places) = match is_by_column {
+        true => {
+            let place = |row| row / GROUP_ROWS * GROUP_ROWS * pairs + row % GROUP_ROWS;
+            let rows = (0..left.rows.len()).map(place).collect();
+            (rows, offsets(pairs, GROUP_ROWS))
+        }
+        false => (offsets(left.rows.len(), pairs), offsets(pairs, 1)),
+    };
+    let mut right_pairs = vec![0.0; pairs * right.width];
+    for (index, columns) in left.columns.chunks(BLOCK_DEPTH).enumerate() {
+        let block = Matrix { columns, ..left };
+        match is_by_column {
+            true => pack_columns(block, values.chunks_mut(GROUP_ROWS * pairs)),
+            false => pack_rows(block, values.chunks_mut(pairs)),
+        }
+        let left = Matrix {
+            values: &values,
+            rows: &rows,
+            columns: &places[..columns.len().div_ceil(2)],
         };
-        for (columns, right) in left.columns.chunks(BLOCK_DEPTH).zip(blocks) {
-            let block = Matrix { columns, ..left };
-            match is_by_column {
-                true => pack_columns(block, values.chunks_mut(GROUP_ROWS * pairs)),
-                false => pack_rows(block, values.chunks_mut(pairs)),
-            }
+        with_panels(pair_rows(right.block(index), &mut right_pairs), |right| {
             add(Operands {
-                left: Matrix {
-                    values: &values,
-                    rows: &rows,
-                    columns: &places[..columns.len().div_ceil(2)],
-                },
+                left,
                 right,
-                width: self.width,
-                output: &mut *output,
-            });
-        }
+                output,
+            })
+        });
     }
 }
 
-/// The number of offsets at the start that are neighbours.
-fn first_run(offsets: &[usize]) -> usize {
-    let neighbours = offsets.iter().zip(offsets[0]..);
-    neighbours.take_while(|(a, b)| **a == *b).count()
+/// Makes one row of pairs from each two rows of a block of the right side. The result is stored in `memory`.
+#[inline(always)]
+fn pair_rows<'a>(block: Dense<'_, bf16>, memory: &'a mut [f32]) -> Dense<'a> {
+    let depth = block.depth.div_ceil(2);
+    let pairs = &mut memory[..depth * block.width];
+    if block.is_transposed {
+        for (column, pairs) in pairs.chunks_mut(depth).enumerate() {
+            pair_up(block.stored(column), pairs.iter_mut());
+        }
+        return Dense::of_transposed(pairs, depth);
+    }
+    let zeros = vec![bf16::ZERO; block.width];
+    for (row, pairs) in (0..).step_by(2).zip(pairs.chunks_mut(block.width)) {
+        let second = if row + 1 < block.depth {
+            block.stored(row + 1)
+        } else {
+            &zeros
+        };
+        interleave(block.stored(row), second, pairs);
+    }
+    Dense::of(pairs, block.width)
 }
 
 /// Reads the values at some offsets, from any position.

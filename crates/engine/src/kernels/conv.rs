@@ -8,15 +8,14 @@ use burn::backend::{DispatchTensor, TensorMetadata};
 use burn::nn::PaddingConfig2d;
 use burn::nn::conv::Conv2d;
 use burn::tensor::ops::ConvOptions;
-use burn::tensor::{DType, FloatDType, Tensor, module};
-use bytemuck::{Pod, Zeroable};
+use burn::tensor::{DType, FloatDType, Tensor, bf16, module};
+use bytemuck::Pod;
 
-use super::bf16::Pairs;
-use super::matmul::{Matrix, offsets, product};
+use super::matmul::{Matrix, Number, offsets, product, sum_rows};
 use super::operation::{
     Values, bias_or_zeros, channels_first, channels_last, flat, has_kernels, on_tensors,
 };
-use super::panels::{Packed, Panels};
+use super::panels::Dense;
 use super::vector::{chunk_of_rows, generate};
 use crate::device::half::{in_f32, layer_in_f32};
 use crate::device::is_cpu;
@@ -76,35 +75,34 @@ fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor<1>) -> Ten
     ];
     channels_first(
         match [&tensors[0], &tensors[1]].map(TensorMetadata::dtype) {
-            [DType::BF16, DType::BF16] => on_cpu::<Pairs>(conv, tensors),
-            _ => on_cpu::<Panels>(conv, tensors),
+            [DType::BF16, DType::BF16] => on_cpu::<bf16>(conv, tensors),
+            _ => on_cpu::<f32>(conv, tensors),
         },
     )
 }
 
 /// - `tensors`: the images, the weights and the bias. The images and the result have the channels last.
-fn on_cpu<P: Packed>(conv: Conv, tensors: [DispatchTensor; 3]) -> Tensor<4> {
+fn on_cpu<T: Number>(conv: Conv, tensors: [DispatchTensor; 3]) -> Tensor<4> {
     let [height, width] = conv.axes.map(|axis| axis.outputs());
     let (shape, format) = (
         [conv.images, height, width, conv.outputs],
         tensors[0].dtype(),
     );
     on_tensors(tensors, shape, format, |[x, weight, bias]| {
-        let [x, weight] = [x, weight].map(Values::<P::Value>::of);
+        let [x, weight] = [x, weight].map(Values::<T>::of);
         let bias = Values::<f32>::of(bias);
         let x = Padded::new(&x, conv.inputs, conv.axes.map(|a| (a.size, a.padding)));
         let rows = x.positions(conv.axes.map(|a| offsets(a.outputs(), a.stride)));
         let columns = x.window(conv.axes.map(|a| offsets(a.kernel, a.dilation)));
-        let weights = P::of(&weight, conv.outputs);
-        let y = product(x.matrix(&rows, &columns), &weights, Some(&bias));
+        let weights = Dense::of(&weight, conv.outputs);
+        let y = product(x.matrix(&rows, &columns), weights, Some(&bias));
         let backward = move |dy, [needs_x, needs_weight, needs_bias]: [bool; 3]| {
-            let dy = Values::<P::Value>::of(dy);
-            let panels = P::of(&dy, conv.outputs);
+            let dy = Values::<T>::of(dy);
             let windows = x.matrix(&rows, &columns).transposed();
-            let dweight = needs_weight.then(|| flat(product(windows, &panels, None)));
-            let dbias = needs_bias.then(|| flat(panels.column_sums()));
-            drop(panels);
-            let dx = needs_x.then(|| flat(conv.input_gradient::<P>(&dy, &weight)));
+            let dweight =
+                needs_weight.then(|| flat(product(windows, Dense::of(&dy, conv.outputs), None)));
+            let dbias = needs_bias.then(|| flat(sum_rows(&dy, conv.outputs)));
+            let dx = needs_x.then(|| flat(conv.input_gradient(&dy, &weight)));
             [dx, dweight, dbias]
         };
         (flat(y), backward)
@@ -206,7 +204,7 @@ impl Conv {
 
     /// A convolution of the output's gradient. Pixels that are a stride apart meet the same weights, so there is one product for each such
     /// grid of pixels.
-    fn input_gradient<P: Packed>(&self, dy: &[P::Value], weight: &[P::Value]) -> Vec<P::Value> {
+    fn input_gradient<T: Number>(&self, dy: &[T], weight: &[T]) -> Vec<T> {
         let [down, across] = self.axes;
         let sides = self.axes.map(|a| (a.outputs(), a.gradient_padding()));
         let dy = Padded::new(dy, self.outputs, sides);
@@ -219,15 +217,16 @@ impl Conv {
                 if ys.is_empty() || xs.is_empty() {
                     continue;
                 }
-                let weights: P = self.select(weight, &weight_rows, &weight_columns);
+                let weights = self.select(weight, &weight_rows, &weight_columns);
+                let weights = Dense::of_transposed(&weights, weights.len() / self.inputs);
                 let pixels = [(down, top), (across, left)]
                     .map(|(axis, first)| (first..axis.size).step_by(axis.stride));
                 let rows = dy.positions(pixels.clone().map(|pixels| offsets(pixels.len(), 1)));
-                let grid = product(dy.matrix(&rows, &dy.window([ys, xs])), &weights, None);
+                let grid = product(dy.matrix(&rows, &dy.window([ys, xs])), weights, None);
                 if down.stride == 1 && across.stride == 1 {
                     return grid;
                 }
-                dx.resize(length, P::Value::zeroed());
+                dx.resize(length, T::zeroed());
                 let pixels = pixels.map(Iterator::collect);
                 let places = positions(self.images, [down.size, across.size], self.inputs, pixels);
                 for (place, pixel) in places.into_iter().zip(grid.chunks(self.inputs)) {
@@ -235,12 +234,12 @@ impl Conv {
                 }
             }
         }
-        dx.resize(length, P::Value::zeroed());
+        dx.resize(length, T::zeroed());
         dx
     }
 
-    /// The weights in some rows and columns of the kernel, as a matrix with one column for each channel in.
-    fn select<P: Packed>(&self, weight: &[P::Value], rows: &[usize], columns: &[usize]) -> P {
+    /// The weights in some rows and columns of the kernel, as a matrix with one row for each channel in.
+    fn select<T: Number>(&self, weight: &[T], rows: &[usize], columns: &[usize]) -> Vec<T> {
         let depth = rows.len() * columns.len() * self.outputs;
         let mut selected = Vec::with_capacity(self.inputs * depth);
         for input in 0..self.inputs {
@@ -251,7 +250,7 @@ impl Conv {
                 }
             }
         }
-        P::of_transposed(&selected, depth)
+        selected
     }
 }
 

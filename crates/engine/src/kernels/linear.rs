@@ -2,15 +2,14 @@
 
 use burn::backend::{DispatchTensor, TensorMetadata};
 use burn::nn::Linear;
-use burn::tensor::{DType, Tensor};
+use burn::tensor::{DType, Tensor, bf16};
 
-use super::bf16::Pairs;
 use super::cast::cast;
 #[cfg(feature = "gpu")]
 use super::gpu;
-use super::matmul::{Matrix, offsets, product};
+use super::matmul::{Matrix, Number, offsets, product, sum_rows};
 use super::operation::{Values, bias_or_zeros, flat, has_kernels, on_tensors};
-use super::panels::{Packed, Panels};
+use super::panels::Dense;
 use crate::device::half::{is_half, layer_in_f32};
 
 /// With fewer rows, packing the weights takes longer than burn's product.
@@ -38,33 +37,30 @@ pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
     let bias = bias_or_zeros(layer.bias.as_ref(), outputs, x.device()).into_dispatch();
     let tensors = [x.into_dispatch(), weight.into_dispatch(), bias];
     match [&tensors[0], &tensors[1]].map(TensorMetadata::dtype) {
-        [DType::BF16, DType::BF16] => dense::<Pairs, D>(tensors, inputs, shape),
-        _ => dense::<Panels, D>(tensors, inputs, shape),
+        [DType::BF16, DType::BF16] => dense::<bf16, D>(tensors, inputs, shape),
+        _ => dense::<f32, D>(tensors, inputs, shape),
     }
 }
 
 /// - `tensors`: the input, the weights and the bias. `shape`: that of the output.
-fn dense<P: Packed, const D: usize>(
+fn dense<T: Number, const D: usize>(
     tensors: [DispatchTensor; 3],
     inputs: usize,
     shape: [usize; D],
 ) -> Tensor<D> {
     let (outputs, format) = (shape[D - 1], tensors[0].dtype());
     on_tensors(tensors, shape, format, |[x, weight, bias]| {
-        let [x, weight] = [x, weight].map(Values::<P::Value>::of);
+        let [x, weight] = [x, weight].map(Values::<T>::of);
         let bias = Values::<f32>::of(bias);
         let y = with_rows(&x, inputs, |x| {
-            product(x, &P::of(&weight, outputs), Some(&bias))
+            product(x, Dense::of(&weight, outputs), Some(&bias))
         });
         let backward = move |dy, [needs_x, needs_weight, needs_bias]: [bool; 3]| {
-            let dy = Values::<P::Value>::of(dy);
-            let panels = P::of(&dy, outputs);
-            let dx =
-                |dy: Matrix<'_, P::Value>| product(dy, &P::of_transposed(&weight, outputs), None);
-            let dweight = |x: Matrix<'_, P::Value>| product(x.transposed(), &panels, None);
+            let dy = Values::<T>::of(dy);
+            let dx = |dy: Matrix<'_, T>| product(dy, Dense::of_transposed(&weight, outputs), None);
+            let dweight = |x: Matrix<'_, T>| product(x.transposed(), Dense::of(&dy, outputs), None);
             let dweight = needs_weight.then(|| flat(with_rows(&x, inputs, dweight)));
-            let dbias = needs_bias.then(|| flat(panels.column_sums()));
-            drop(panels);
+            let dbias = needs_bias.then(|| flat(sum_rows(&dy, outputs)));
             let dx = needs_x.then(|| flat(with_rows(&dy, outputs, dx)));
             [dx, dweight, dbias]
         };

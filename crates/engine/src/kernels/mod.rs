@@ -22,6 +22,7 @@ mod gelu;
 mod gpu;
 mod layer_norm;
 mod linear;
+mod lines;
 mod matmul;
 mod operation;
 mod panels;
@@ -31,6 +32,7 @@ mod relu;
 mod softmax;
 #[cfg(test)]
 mod tests;
+mod tiles;
 mod vector;
 
 pub(crate) use add::add;

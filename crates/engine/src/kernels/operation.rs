@@ -26,7 +26,7 @@ use burn::tensor::{DType, Device, Element, Shape, Tensor, TensorData};
 use bytemuck::Pod;
 
 use super::bf16::{round, widen};
-use super::vector::{LIGHT_CHUNK, generate, has_vectors};
+use super::vector::{LIGHT_CHUNK, chunk_of_rows, generate, has_vectors};
 use crate::device::half::is_half;
 use crate::device::is_cpu;
 
@@ -41,7 +41,44 @@ pub(super) struct Values<T = f32>(FlexTensor, PhantomData<T>);
 
 impl<T: Element + Pod> Values<T> {
     pub fn of(tensor: FlexTensor) -> Values<T> {
-        Values(convert(tensor, T::dtype()).to_contiguous(), PhantomData)
+        let tensor = convert(tensor, T::dtype());
+        let copy = Values::<T>::copy_images(&tensor);
+        Values(copy.unwrap_or_else(|| tensor.to_contiguous()), PhantomData)
+    }
+
+    /// A row-major copy of images or of a convolution's weights whose dimensions were permuted; `None` for other tensors. burn would copy
+    /// them on one thread, and compute the position of each value.
+    fn copy_images(tensor: &FlexTensor) -> Option<FlexTensor> {
+        let (layout, values) = (tensor.layout(), tensor.storage::<T>());
+        let shape: [usize; 4] = layout.shape()[..].try_into().ok()?;
+        let strides = layout
+            .strides()
+            .iter()
+            .map(|stride| usize::try_from(*stride).ok());
+        let strides: Vec<usize> = strides.collect::<Option<_>>()?;
+        let width = shape[3];
+        if layout.is_contiguous() || strides[3] <= 1 {
+            return None;
+        }
+        let mut rows = vec![layout.start_offset()];
+        for (size, stride) in shape[..3].iter().zip(&strides) {
+            rows = rows
+                .iter()
+                .flat_map(|row| (0..*size).map(move |index| row + index * stride))
+                .collect();
+        }
+        let copy = generate(
+            rows.len() * width,
+            chunk_of_rows(width),
+            |start, copy: &mut [T]| {
+                for (copy, row) in copy.chunks_mut(width).zip(&rows[start / width..]) {
+                    for (index, value) in copy.iter_mut().enumerate() {
+                        *value = values[row + index * strides[3]];
+                    }
+                }
+            },
+        );
+        Some(FlexTensor::from_data(TensorData::new(copy, shape)))
     }
 
     /// A tensor of the same shape with the result of `change` for each value, computed on all threads.

@@ -1,126 +1,143 @@
-//! The right side of a matrix product, packed in the order in which the product reads it.
+//! The right side of a matrix product, and its copy in the order in which the product reads it.
 
-use burn::tensor::Element;
-use bytemuck::Pod;
+use std::array::from_fn;
+use std::cell::Cell;
+use std::ops::Range;
 
-use super::matmul::{Matrix, add_bias, add_product};
-use super::vector::{LANES, generate, vectorized};
+use super::lines::{Cache, Line, prefetch, transpose};
+use super::matmul::BLOCK_DEPTH;
+use super::vector::{LANES, vectorized};
 
-/// Terms of a sum that are added in registers. Changing this changes the last digits of results.
-pub(super) const BLOCK_DEPTH: usize = 256;
+/// Rows that are copied together, panel by panel, while the next ones are prefetched.
+const ROWS_TOGETHER: usize = 8;
 
-/// A row of a panel, aligned to a cache line.
-#[derive(Clone, Copy, Default, bytemuck::Pod, bytemuck::Zeroable)]
-#[repr(C, align(64))]
-pub(super) struct Line(pub [f32; LANES]);
+/// A part of a row-major matrix, or the transpose of that part. It has `depth` rows and `width` columns.
+#[derive(Clone, Copy)]
+pub(super) struct Dense<'a, T = f32> {
+    values: &'a [T],
+    /// The distance between two stored rows.
+    stride: usize,
+    pub depth: usize,
+    pub width: usize,
+    pub is_transposed: bool,
+}
 
-/// The right side of a product in one number format. Sums are always made in f32.
-pub(super) trait Packed: Sync + 'static {
-    type Value: Element + Pod;
+impl<'a, T> Dense<'a, T> {
+    /// A row-major matrix with `width` columns.
+    pub fn of(values: &'a [T], width: usize) -> Self {
+        Dense {
+            values,
+            stride: width,
+            depth: values.len() / width,
+            width,
+            is_transposed: false,
+        }
+    }
 
-    /// Packs a row-major matrix with `width` columns.
-    fn of(values: &[Self::Value], width: usize) -> Self;
+    /// The transpose of a row-major matrix with `depth` columns.
+    pub fn of_transposed(values: &'a [T], depth: usize) -> Self {
+        Dense::of(values, depth).transposed()
+    }
 
-    /// Packs the transpose of a row-major matrix with `depth` columns.
-    fn of_transposed(values: &[Self::Value], depth: usize) -> Self;
+    pub fn transposed(self) -> Self {
+        Dense {
+            depth: self.width,
+            width: self.depth,
+            is_transposed: !self.is_transposed,
+            ..self
+        }
+    }
 
-    fn width(&self) -> usize;
+    pub fn columns(self, columns: Range<usize>) -> Self {
+        let step = if self.is_transposed { self.stride } else { 1 };
+        Dense {
+            values: &self.values[columns.start * step..],
+            width: columns.len(),
+            ..self
+        }
+    }
 
-    /// The sum of each column.
-    fn column_sums(&self) -> Vec<f32>;
+    pub fn rows(self, rows: Range<usize>) -> Self {
+        self.transposed().columns(rows).transposed()
+    }
 
-    /// Writes the product, with `bias` added to each row, to `output`, which is row-major and zero. It runs on this thread.
-    fn multiply(
-        &self,
-        left: Matrix<'_, Self::Value>,
-        bias: Option<&[f32]>,
-        output: &mut [Self::Value],
+    /// The rows of one block of the sums.
+    pub fn block(self, block: usize) -> Self {
+        let first = block * BLOCK_DEPTH;
+        let end = self.depth.min(first + BLOCK_DEPTH);
+        self.rows(first..end)
+    }
+
+    /// Values that are neighbours in memory: a row, or a column if the matrix is transposed.
+    #[inline(always)]
+    pub fn stored(&self, index: usize) -> &'a [T] {
+        let length = if self.is_transposed {
+            self.depth
+        } else {
+            self.width
+        };
+        &self.values[index * self.stride..][..length]
+    }
+}
+
+/// Cuts `block` into panels of [`LANES`] columns, and calls `work` with the lines of one panel after the other. Zeros fill up the last
+/// panel.
+pub(super) fn with_panels(block: Dense<'_>, work: impl FnOnce(&[Line])) {
+    thread_local! {
+        /// The same memory each time is still in the cache, and need not be cleared.
+        static MEMORY: Cell<Vec<Line>> = const { Cell::new(Vec::new()) };
+    }
+    let (mut memory, length) = (MEMORY.take(), block.depth * block.width.div_ceil(LANES));
+    memory.resize(length.max(memory.len()), Line::default());
+    pack(block, &mut memory[..length]);
+    work(&memory[..length]);
+    MEMORY.set(memory);
+}
+
+fn pack(block: Dense<'_>, lines: &mut [Line]) {
+    vectorized(
+        #[inline(always)]
+        || match block.is_transposed {
+            false => pack_rows(block, lines),
+            true => pack_columns(block, lines),
+        },
     );
 }
 
-/// The right side of a product in f32, cut into panels of [`LANES`] columns. The last one is filled up with zeros.
-pub(super) struct Panels {
-    /// For each block of [`BLOCK_DEPTH`] rows: its part of the first panel, then that of the second, and so on.
-    pub lines: Vec<Line>,
-    pub width: usize,
-}
-
-impl Packed for Panels {
-    type Value = f32;
-
-    fn of(values: &[f32], width: usize) -> Panels {
-        let panels = width.div_ceil(LANES);
-        let lines = generate(
-            values.len() / width * panels,
-            BLOCK_DEPTH * panels,
-            #[inline(always)]
-            |start, block: &mut [Line]| {
-                let depth = block.len() / panels;
-                let rows = values[start / panels * width..].chunks_exact(width);
-                for (index, row) in rows.take(depth).enumerate() {
-                    let (whole, rest) = row.as_chunks();
-                    for (panel, values) in whole.iter().enumerate() {
-                        block[panel * depth + index].0 = *values;
-                    }
-                    if !rest.is_empty() {
-                        block[whole.len() * depth + index].0[..rest.len()].copy_from_slice(rest);
-                    }
-                }
-            },
-        );
-        Panels { lines, width }
-    }
-
-    fn of_transposed(values: &[f32], depth: usize) -> Panels {
-        let width = values.len() / depth;
-        let panels = width.div_ceil(LANES);
-        let lines = generate(
-            depth * panels,
-            BLOCK_DEPTH * panels,
-            |start, block: &mut [Line]| {
-                let parts = block.chunks_mut(block.len() / panels);
-                for (part, rows) in parts.zip(values.chunks(depth * LANES)) {
-                    for (lane, row) in (0..LANES).zip(rows.chunks_exact(depth)) {
-                        for (line, value) in part.iter_mut().zip(&row[start / panels..]) {
-                            line.0[lane] = *value;
-                        }
-                    }
-                }
-            },
-        );
-        Panels { lines, width }
-    }
-
-    fn width(&self) -> usize {
-        self.width
-    }
-
-    fn column_sums(&self) -> Vec<f32> {
-        let panels = self.width.div_ceil(LANES);
-        let mut sums = vec![Line::default(); panels];
-        vectorized(
-            #[inline(always)]
-            || {
-                for block in self.lines.chunks(BLOCK_DEPTH * panels) {
-                    for (sum, part) in sums.iter_mut().zip(block.chunks(block.len() / panels)) {
-                        *sum = sum.plus(part.iter().copied().fold(Line::default(), Line::plus));
-                    }
-                }
-            },
-        );
-        bytemuck::cast_slice(&sums)[..self.width].to_vec()
-    }
-
-    #[inline(always)]
-    fn multiply(&self, left: Matrix<'_>, bias: Option<&[f32]>, output: &mut [f32]) {
-        add_bias(bias, output);
-        add_product(left, self, output);
+#[inline(always)]
+fn pack_rows(block: Dense<'_>, lines: &mut [Line]) {
+    for first in (0..block.depth).step_by(ROWS_TOGETHER) {
+        let rows = first..block.depth.min(first + ROWS_TOGETHER);
+        for (column, lines) in (0..).step_by(LANES).zip(lines.chunks_mut(block.depth)) {
+            for (row, line) in rows.clone().zip(&mut lines[rows.clone()]) {
+                let values = &block.values[row * block.stride + column..];
+                prefetch(values, ROWS_TOGETHER * block.stride, Cache::Second);
+                line.read_from(&values[..LANES.min(block.width - column)]);
+            }
+        }
     }
 }
 
-impl Line {
-    #[inline(always)]
-    pub fn plus(self, other: Line) -> Line {
-        Line(std::array::from_fn(|lane| self.0[lane] + other.0[lane]))
+#[inline(always)]
+fn pack_columns(block: Dense<'_>, lines: &mut [Line]) {
+    static ZEROS: [f32; BLOCK_DEPTH] = [0.0; BLOCK_DEPTH];
+    for (first, lines) in (0..).step_by(LANES).zip(lines.chunks_mut(block.depth)) {
+        let columns: [&[f32]; LANES] = from_fn(|lane| match first + lane < block.width {
+            true => block.stored(first + lane),
+            false => &ZEROS[..block.depth],
+        });
+        let (squares, rest) = lines.as_chunks_mut::<LANES>();
+        for (row, line) in (squares.len() * LANES..).zip(rest) {
+            line.0 = columns.map(|column| column[row]);
+        }
+        for (index, lines) in squares.iter_mut().enumerate() {
+            let mut square = [&[0.0; LANES]; LANES];
+            for (values, column) in square.iter_mut().zip(columns) {
+                *values = &column.as_chunks().0[index];
+                // The same values of the next panel.
+                prefetch(*values, LANES * block.stride, Cache::Second);
+            }
+            transpose(square, lines);
+        }
     }
 }

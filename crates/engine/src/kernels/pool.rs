@@ -5,10 +5,7 @@ use burn::nn::pool::MaxPool2d;
 use burn::tensor::Tensor;
 
 use super::operation::{channels_first, channels_last, has_kernels, operation};
-use super::vector::{CHUNK, generate, map_tasks};
-
-/// Number of channels that are compared together.
-const GROUP: usize = 8;
+use super::vector::{CHUNK, LANES, generate, generate_with};
 
 /// `layer.forward(x)`. burn computes it with `Same` padding, dilation or `ceil_mode`.
 pub fn max_pool2d(layer: &MaxPool2d, x: Tensor<4>) -> Tensor<4> {
@@ -89,51 +86,54 @@ impl Pool {
         CHUNK.div_ceil(self.image)
     }
 
-    /// Returns the maxima, and the index of each in its window.
-    fn forward(&self, x: &[f32]) -> (Vec<f32>, Vec<u32>) {
-        let length = x.len() / self.image * self.pooled();
-        let (mut y, mut winners) = (vec![0.0; length], vec![0; length]);
-        let chunk = self.chunk() * self.pooled();
-        let outputs = y.chunks_mut(chunk).zip(winners.chunks_mut(chunk));
-        map_tasks(
-            x.chunks(self.chunk() * self.image).zip(outputs),
+    /// Returns the maxima, and for each chunk of images the index of each maximum in its window.
+    fn forward(&self, x: &[f32]) -> (Vec<f32>, Vec<Vec<u32>>) {
+        generate_with(
+            x.len() / self.image * self.pooled(),
+            self.chunk() * self.pooled(),
             #[inline(always)]
-            |_, (x, (y, winners))| {
-                let mut at = 0;
-                for image in x.chunks(self.image) {
+            |start, y: &mut [f32]| {
+                let images = x.chunks(self.image).skip(start / self.pooled());
+                let (mut winners, mut at) = (vec![0; y.len()], 0);
+                for image in images.take(y.len() / self.pooled()) {
                     for window in self.offsets.chunks_exact(self.window) {
                         let mut channel = 0;
                         while channel < self.channels {
                             let x = &image[channel..];
                             let (y, winners) = (&mut y[at..], &mut winners[at..]);
-                            let done = match channel + GROUP <= self.channels {
-                                true => maxima::<GROUP>(window, x, y, winners),
-                                false => maxima::<1>(window, x, y, winners),
+                            let done = match self.channels - channel {
+                                LANES.. => maxima::<LANES>(window, x, y, winners),
+                                8.. => maxima::<8>(window, x, y, winners),
+                                _ => maxima::<1>(window, x, y, winners),
                             };
                             (channel, at) = (channel + done, at + done);
                         }
                     }
                 }
+                winners
             },
-        );
-        (y, winners)
+        )
     }
 
-    fn backward(&self, dy: &[f32], winners: &[u32]) -> Vec<f32> {
-        let length = dy.len() / self.pooled() * self.image;
+    fn backward(&self, dy: &[f32], winners: &[Vec<u32>]) -> Vec<f32> {
+        let chunk = self.chunk() * self.image;
         generate(
-            length,
-            self.chunk() * self.image,
+            dy.len() / self.pooled() * self.image,
+            chunk,
+            #[inline(always)]
             |start, dx: &mut [f32]| {
-                let first = start / self.image * self.pooled();
-                let mut pixels = (dy[first..].chunks_exact(self.channels))
-                    .zip(winners[first..].chunks_exact(self.channels));
+                let dy = dy[start / self.image * self.pooled()..].chunks_exact(self.channels);
+                let mut pixels = dy.zip(winners[start / chunk].chunks_exact(self.channels));
                 for image in dx.chunks_mut(self.image) {
                     for (window, (dy, winners)) in
                         self.offsets.chunks_exact(self.window).zip(&mut pixels)
                     {
-                        for (at, (dy, winner)) in dy.iter().zip(winners).enumerate() {
-                            image[at + window[*winner as usize]] += dy;
+                        // Each pixel of the window gets an addition, because vectors cannot add to the winners alone.
+                        for (index, offset) in (0..).zip(window) {
+                            let dx = &mut image[*offset..][..self.channels];
+                            for ((dx, dy), winner) in dx.iter_mut().zip(dy).zip(winners) {
+                                *dx += if *winner == index { *dy } else { 0.0 };
+                            }
                         }
                     }
                 }

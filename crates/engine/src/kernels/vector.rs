@@ -4,6 +4,7 @@
 //! small functions in this folder have `#[inline(always)]`.
 
 use std::mem::MaybeUninit;
+use std::ops::Range;
 
 use bytemuck::Pod;
 use pulp::Arch;
@@ -27,6 +28,17 @@ pub(super) fn has_vectors() -> bool {
 #[inline(always)]
 pub(crate) fn vectorized<T>(work: impl FnOnce() -> T) -> T {
     Arch::new().dispatch(work)
+}
+
+/// Calls `work` with each index below `N`, without a loop. An array that is only indexed like this can stay in registers, also at levels of
+/// optimisation that unroll few loops.
+#[inline(always)]
+pub(super) fn unrolled<const N: usize>(mut work: impl FnMut(usize)) {
+    macro_rules! each {
+        ($($index:literal)*) => { $(if const { $index < N } { work($index) })* };
+    }
+    const { assert!(N <= 12) };
+    each!(0 1 2 3 4 5 6 7 8 9 10 11);
 }
 
 /// The length of a chunk of whole rows.
@@ -90,6 +102,53 @@ pub(super) fn generate_with<V: Pod + Send, T: Send>(
     (values, results)
 }
 
+/// What fills a rectangle: it gets the rectangle's rows and columns, and its part of each of these rows.
+type FillRectangle<'a, V> = dyn Fn(Range<usize>, Range<usize>, &mut [&mut [V]]) + Sync + 'a;
+
+/// Makes a row-major matrix with `rows` rows, in rectangles with at most `sides` rows and columns, on all threads. Each row begins as a
+/// copy of `first`.
+#[allow(unsafe_code)]
+pub(super) fn generate_rectangles<V: Pod + Send + Sync>(
+    rows: usize,
+    first: &[V],
+    sides: [usize; 2],
+    fill: &FillRectangle<'_, V>,
+) -> Vec<V> {
+    let (width, length) = (first.len(), rows * first.len());
+    let across = width.div_ceil(sides[1]);
+    let mut values = Vec::with_capacity(length);
+    // The memory of each rectangle: in one part if it has whole rows, otherwise in one part for each row.
+    let mut rectangles = Vec::new();
+    for band in values.spare_capacity_mut()[..length].chunks_mut(sides[0] * width) {
+        if across == 1 {
+            rectangles.push(vec![band]);
+            continue;
+        }
+        let start = rectangles.len();
+        rectangles.resize_with(start + across, || Vec::with_capacity(sides[0]));
+        for row in band.chunks_mut(width) {
+            for (index, part) in row.chunks_mut(sides[1]).enumerate() {
+                rectangles[start + index].push(part);
+            }
+        }
+    }
+    map_tasks(rectangles.into_iter(), |index, parts| {
+        let (top, left) = (index / across * sides[0], index % across * sides[1]);
+        let columns = left..width.min(left + sides[1]);
+        let (first, mut output) = (&first[columns.clone()], Vec::with_capacity(sides[0]));
+        for row in parts
+            .into_iter()
+            .flat_map(|part| part.chunks_mut(first.len()))
+        {
+            output.push(row.write_copy_of_slice(first));
+        }
+        fill(top..top + output.len(), columns, &mut output);
+    });
+    // SAFETY: the rectangles cover `length` values, and `map_tasks` has returned, so each was initialised.
+    unsafe { values.set_len(length) };
+    values
+}
+
 /// Folds pairs of values into one partial result per lane, and merges these.
 #[inline(always)]
 fn fold(
@@ -130,7 +189,7 @@ pub(super) fn maximum(values: &[f32]) -> f32 {
 
 /// Like `f32::max`, in one instruction.
 #[inline(always)]
-pub(super) fn larger(a: f32, b: f32) -> f32 {
+fn larger(a: f32, b: f32) -> f32 {
     if b > a { b } else { a }
 }
 

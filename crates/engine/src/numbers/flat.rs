@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use pulp::Arch;
 use rayon::prelude::*;
 
 /// Number of values that a thread processes at a time.
@@ -87,11 +88,16 @@ fn chunk_squares(chunk: &[f32]) -> f64 {
     const LANES: usize = 16;
     let mut lanes = [0f64; LANES];
     let (groups, rest) = chunk.as_chunks::<LANES>();
-    for values in groups {
-        for (lane, value) in lanes.iter_mut().zip(values) {
-            *lane += f64::from(*value) * f64::from(*value);
-        }
-    }
+    Arch::new().dispatch(
+        #[inline(always)]
+        || {
+            for values in groups {
+                for (lane, value) in lanes.iter_mut().zip(values) {
+                    *lane += f64::from(*value) * f64::from(*value);
+                }
+            }
+        },
+    );
     for (lane, value) in lanes.iter_mut().zip(rest) {
         *lane += f64::from(*value) * f64::from(*value);
     }

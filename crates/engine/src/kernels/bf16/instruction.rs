@@ -1,24 +1,24 @@
 //! Adds the products of pairs of bf16: with AVX-512's instruction if the processor has it, otherwise in f32.
 
 use super::halves;
-use crate::kernels::matmul::{self, Matrix, Operands};
-use crate::kernels::panels::{Line, Panels};
+use crate::kernels::lines::Line;
+use crate::kernels::matmul::Matrix;
+use crate::kernels::tiles::{self, Operands};
 use crate::kernels::vector::vectorized;
 
-pub(super) fn add_product(block: Operands<'_>) {
+pub(super) fn add_block(block: Operands<'_, '_>) {
     #[cfg(target_arch = "x86_64")]
     if let Some(instruction) = avx512::Instruction::detect() {
-        return instruction.add_product(block);
+        return instruction.add_block(block);
     }
     in_f32(block);
 }
 
 /// Widens both sides first. In the innermost loop, that would need more registers than there are.
-pub(super) fn in_f32(block: Operands<'_>) {
+pub(super) fn in_f32(block: Operands<'_, '_>) {
     let Operands {
         left,
         right,
-        width,
         output,
     } = block;
     let mut values = vec![[0.0; 2]; left.values.len()];
@@ -43,7 +43,11 @@ pub(super) fn in_f32(block: Operands<'_>) {
         rows: &rows,
         columns: &columns.collect::<Vec<_>>(),
     };
-    matmul::add_product(left, &Panels { lines, width }, output);
+    tiles::add_block(Operands {
+        left,
+        right: &lines,
+        output,
+    });
 }
 
 #[cfg(target_arch = "x86_64")]
@@ -57,7 +61,7 @@ mod avx512 {
 
     use super::Operands;
     use crate::device::numerics::cpu_has_bf16;
-    use crate::kernels::matmul::{AddProduct, Step};
+    use crate::kernels::tiles::{AddBlock, Step};
     use crate::kernels::vector::LANES;
 
     /// `vdpbf16ps`. A value of this type exists only if the processor has it.
@@ -69,18 +73,20 @@ mod avx512 {
             V4::try_new().filter(|_| cpu_has_bf16()).map(Instruction)
         }
 
-        pub fn add_product(self, block: Operands<'_>) {
-            // SAFETY: `detect` has found these features.
-            unsafe { self.run(block) }
+        pub fn add_block(self, block: Operands<'_, '_>) {
+            self.0.vectorize(
+                #[inline(always)]
+                || AddBlock(self, block).with_simd(self.0),
+            );
         }
+    }
 
-        /// The features are those of [`V4`] and bf16, so that the instructions of both are inlined.
-        #[target_feature(
-            enable = "popcnt,bmi1,bmi2,lzcnt,avx512f,avx512bw,avx512cd,avx512dq,avx512vl,avx512bf16"
-        )]
-        fn run(self, block: Operands<'_>) {
-            AddProduct(self, block).with_simd(self.0);
-        }
+    /// The features are those of [`V4`] and bf16, so that the instructions of both are inlined.
+    #[target_feature(
+        enable = "popcnt,bmi1,bmi2,lzcnt,avx512f,avx512bw,avx512cd,avx512dq,avx512vl,avx512bf16"
+    )]
+    fn with_instruction(work: impl FnOnce()) {
+        work();
     }
 
     impl Step for Instruction {
@@ -96,6 +102,12 @@ mod avx512 {
                 ))
             };
             bytemuck::cast(sums)
+        }
+
+        #[inline(always)]
+        fn vectorize<S: Simd>(self, _: S, work: impl FnOnce()) {
+            // SAFETY: `detect` has found these features.
+            unsafe { with_instruction(work) }
         }
     }
 }

@@ -4,8 +4,9 @@ use pulp::{Simd, WithSimd};
 
 use super::*;
 use crate::device::numerics::cpu_has_bf16;
-use crate::kernels::matmul::{AddProduct, Step, add_product, product};
-use crate::kernels::panels::Panels;
+use crate::kernels::matmul::{product, sum_rows};
+use crate::kernels::tiles::{AddBlock, Step};
+use crate::kernels::vector::LANES;
 
 /// Source: Intel's Software Developer's Manual, volume 2, VDPBF16PS. It leaves out which of several NaN is returned.
 #[derive(Clone, Copy)]
@@ -32,8 +33,8 @@ impl Step for Model {
     }
 }
 
-fn with_model(block: Operands<'_>) {
-    AddProduct(Model, block).with_simd(pulp::Scalar512b);
+fn with_model(block: Operands<'_, '_>) {
+    AddBlock(Model, block).with_simd(pulp::Scalar512b);
 }
 
 /// They have different sizes, so that the order of a sum changes its bits.
@@ -51,9 +52,14 @@ fn bits(values: &[f32]) -> Vec<u32> {
 }
 
 /// The sums before they are rounded.
-fn sums(left: Matrix<'_, bf16>, right: &Pairs, add: &dyn Fn(Operands<'_>)) -> Vec<u32> {
+fn sums(
+    left: Matrix<'_, bf16>,
+    right: Dense<'_, bf16>,
+    add: &dyn Fn(Operands<'_, '_>),
+) -> Vec<u32> {
     let mut sums = vec![0.0; left.rows.len() * right.width];
-    right.add_product(left, &mut sums, add);
+    let mut rows: Vec<&mut [f32]> = sums.chunks_mut(right.width).collect();
+    add_product(left, right, &mut rows, add);
     bits(&sums)
 }
 
@@ -73,25 +79,27 @@ fn check(rows: &[usize], columns: &[usize], width: usize) {
     };
     let (right, bias) = (numbers(depth * width, 2.3), widened(&numbers(width, 3.7)));
     let wide = widened(&right);
-    for (pairs, panels) in [
-        (Pairs::of(&right, width), Panels::of(&wide, width)),
+    assert_eq!(
+        bits(&sum_rows(&right, width)),
+        bits(&sum_rows(&wide, width))
+    );
+    for (right, wide) in [
+        (Dense::of(&right, width), Dense::of(&wide, width)),
         (
-            Pairs::of_transposed(&right, depth),
-            Panels::of_transposed(&wide, depth),
+            Dense::of_transposed(&right, depth),
+            Dense::of_transposed(&wide, depth),
         ),
     ] {
-        let mut expected = vec![0.0; rows.len() * width];
-        add_product(in_f32, &panels, &mut expected);
-        let ways: [fn(Operands<'_>); 3] =
-            [instruction::add_product, instruction::in_f32, with_model];
+        let expected = product(in_f32, wide, None);
+        let ways: [fn(Operands<'_, '_>); 3] =
+            [instruction::add_block, instruction::in_f32, with_model];
         for (way, add) in ways.iter().enumerate() {
-            let is_same = sums(left, &pairs, add) == bits(&expected);
+            let is_same = sums(left, right, add) == bits(&expected);
             assert!(is_same, "way {way}: {} x {depth} x {width}", rows.len());
         }
-        assert_eq!(bits(&pairs.column_sums()), bits(&panels.column_sums()));
-        let expected = product(in_f32, &panels, Some(&bias));
+        let expected = product(in_f32, wide, Some(&bias));
         let expected: Vec<bf16> = expected.into_iter().map(bf16::from_f32).collect();
-        assert_eq!(product(left, &pairs, Some(&bias)), expected);
+        assert_eq!(product(left, right, Some(&bias)), expected);
     }
 }
 
@@ -125,17 +133,18 @@ fn only_the_instruction_drops_subnormal_numbers_and_none_hides_nan() {
         rows: &offsets(4, 1),
         columns: &[0],
     };
-    let right = Pairs::of(&[bf16::from_f32(0.5)], 1);
+    let half = [bf16::from_f32(0.5)];
+    let right = Dense::of(&half, 1);
     let [of_tiny, of_small] = [tiny, small].map(|value| value.to_f32() * 0.5);
-    let check = |add: &dyn Fn(Operands<'_>), drops: bool| {
-        let found = sums(left, &right, add);
+    let check = |add: &dyn Fn(Operands<'_, '_>), drops: bool| {
+        let found = sums(left, right, add);
         let expected = if drops { [0.0; 2] } else { [of_tiny, of_small] };
         assert_eq!(found[..3], bits(&[expected[0], expected[1], f32::INFINITY]));
         assert!(f32::from_bits(found[3]).is_nan());
     };
     check(&with_model, true);
     check(&instruction::in_f32, false);
-    check(&instruction::add_product, cpu_has_bf16());
+    check(&instruction::add_block, cpu_has_bf16());
 }
 
 #[test]
