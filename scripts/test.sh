@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Builds and runs the tests, on the build of `cargo run`; scripts/lint.sh has the other checks. The script ends with the time of each part,
-# and the tests that lacked a program or a permission. With CI=true these fail, unless tests/may-skip.txt names them.
+# Builds and runs the tests, on the build of `cargo run`; scripts/lint.sh has the other checks. A test that lacks a program or a
+# permission is skipped. With CI=true such a test fails, unless tests/may-skip.txt names it. The script ends with the time of each part,
+# and with the skipped tests.
 #
 #   scripts/test.sh                       all Rust tests, and the Python tests in tests/python/core.txt; needs no root
 #   scripts/test.sh --all                 all tests but the soaks; installs PyTorch (3 GB), a browser and databases
