@@ -6,7 +6,7 @@ pytorch.py MODEL
 pytorch.py MODEL THREADS DROPOUT PRECISION
     milliseconds a step of one process
 
-MODEL is mlp, cnn, wide-cnn, transformer or wide-transformer. PRECISION is f32, or bf16 for autocast.
+MODEL is mlp, cnn, wide-cnn, transformer, wide-transformer or wide-transformer-256. PRECISION is f32, or bf16 for autocast.
 """
 
 import os
@@ -22,8 +22,8 @@ import torch.distributed as dist
 import torch.multiprocessing as mp
 from torch import nn
 
-WINDOWS, STEPS = 5, 20
-VOCABULARY, CONTEXT = 257, 64
+WINDOWS, STEPS, WIDE_STEPS = 5, 20, 5
+VOCABULARY = 257
 
 # A model, its inputs and its labels.
 Case = tuple[nn.Module, torch.Tensor, torch.Tensor]
@@ -76,10 +76,12 @@ class Layer(nn.Module):
 
 
 class Transformer(nn.Module):
-    def __init__(self, layers: int, width: int, heads: int, dropout: float) -> None:
+    def __init__(
+        self, layers: int, width: int, heads: int, context: int, dropout: float
+    ) -> None:
         super().__init__()
         self.tokens = nn.Embedding(VOCABULARY, width)
-        self.positions = nn.Embedding(CONTEXT, width)
+        self.positions = nn.Embedding(context, width)
         self.layers = nn.Sequential(
             nn.Dropout(dropout),
             *(Layer(width, heads, dropout) for _ in range(layers)),
@@ -91,18 +93,21 @@ class Transformer(nn.Module):
         return self.layers(self.tokens(tokens) + self.positions.weight).flatten(0, 1)
 
 
-def transformer(layers: int, width: int, heads: int, rows: int, dropout: float) -> Case:
-    tokens = torch.randint(0, VOCABULARY, (rows, CONTEXT))
-    labels = torch.randint(0, VOCABULARY, (rows * CONTEXT,))
-    return Transformer(layers, width, heads, dropout), tokens, labels
+def transformer(
+    layers: int, width: int, heads: int, rows: int, context: int, dropout: float
+) -> Case:
+    tokens = torch.randint(0, VOCABULARY, (rows, context))
+    labels = torch.randint(0, VOCABULARY, (rows * context,))
+    return Transformer(layers, width, heads, context, dropout), tokens, labels
 
 
 MODELS: dict[str, Callable[[float], Case]] = {
     "mlp": mlp,
     "cnn": partial(cnn, 16, 32),
     "wide-cnn": partial(cnn, 64, 128),
-    "transformer": partial(transformer, 2, 64, 4, 32),
-    "wide-transformer": partial(transformer, 4, 384, 6, 16),
+    "transformer": partial(transformer, 2, 64, 4, 32, 64),
+    "wide-transformer": partial(transformer, 4, 384, 6, 16, 64),
+    "wide-transformer-256": partial(transformer, 4, 384, 6, 4, 256),
 }
 
 
@@ -126,16 +131,16 @@ def train(
         dist.init_process_group("gloo", rank=rank, world_size=size)
         module = nn.parallel.DistributedDataParallel(module)
     optimizer = torch.optim.AdamW(module.parameters(), lr=1e-3, fused=True)
-    windows = []
+    windows, steps = [], WIDE_STEPS if model.startswith("wide") else STEPS
     for _ in range(WINDOWS + 1):
         began = time.perf_counter()
-        for _ in range(STEPS):
+        for _ in range(steps):
             optimizer.zero_grad()
             with torch.autocast("cpu", torch.bfloat16, enabled=precision == "bf16"):
                 loss = nn.functional.cross_entropy(module(inputs), labels)
             loss.backward()
             optimizer.step()
-        windows.append(time.perf_counter() - began)
+        windows.append((time.perf_counter() - began) / steps)
     if rank == 0:
         times.put(statistics.median(windows[1:]))
     if size > 1:
@@ -172,6 +177,6 @@ def measure(
 if __name__ == "__main__":
     name, *rest = sys.argv[1:]
     if rest:
-        print(measure(1, name, int(rest[0]), float(rest[1]), rest[2]) / STEPS * 1e3)
+        print(measure(1, name, int(rest[0]), float(rest[1]), rest[2]) * 1e3)
     else:
         print(measure(1, name) / measure(2, name))

@@ -13,7 +13,7 @@ use crate::testbed::{bonfire, output};
 /// Steps at the start that are not counted, because they fill caches and buffers.
 const WARM_STEPS: u64 = 10;
 /// Steps per block. Specs with checkpoints save one each time.
-const BLOCK: u64 = 10;
+pub const BLOCK: u64 = 10;
 
 /// The same settings with which the worker starts its executors: glibc keeps its memory and asks for huge pages.
 const MALLOC: [(&str, &str); 3] = [
@@ -77,6 +77,11 @@ pub fn step_times(metrics: &[Metric]) -> anyhow::Result<Vec<(u64, f64)>> {
 /// Trains once in a new fleet and returns the milliseconds per step. The steps are grouped into blocks with one checkpoint or none each;
 /// the result is the mean of the middle half of the blocks, because other processes on the machine lengthen some.
 pub fn step_ms(spec: &Path, slots: u16, set: &[&str]) -> anyhow::Result<f64> {
+    step_ms_in_blocks(spec, slots, set, BLOCK)
+}
+
+/// [`step_ms`] with blocks of `block` steps.
+pub fn step_ms_in_blocks(spec: &Path, slots: u16, set: &[&str], block: u64) -> anyhow::Result<f64> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
     let (spec, slots) = (spec.to_string_lossy(), slots.to_string());
@@ -89,8 +94,8 @@ pub fn step_ms(spec: &Path, slots: u16, set: &[&str]) -> anyhow::Result<f64> {
     let mut steps = step_times(&serde_json::from_str::<Vec<Metric>>(&metrics)?)?;
     steps.retain(|(step, _)| *step > WARM_STEPS);
     steps.sort_by_key(|(step, _)| *step);
-    // Checkpoints are saved every ten steps, so this is halfway between two.
-    let ends = steps.iter().filter(|(step, _)| step % BLOCK == 5);
+    // This is halfway between two checkpoints.
+    let ends = steps.iter().filter(|(step, _)| step % block == block / 2);
     let ends: Vec<f64> = ends.map(|(_, time)| *time).collect();
     let blocks: Vec<f64> = ends.windows(2).map(|pair| pair[1] - pair[0]).collect();
     ensure!(
@@ -98,7 +103,7 @@ pub fn step_ms(spec: &Path, slots: u16, set: &[&str]) -> anyhow::Result<f64> {
         "only {} steps were reported",
         steps.len()
     );
-    Ok(middle_mean(blocks) / BLOCK as f64)
+    Ok(middle_mean(blocks) / block as f64)
 }
 
 /// The mean of the middle half of the values.

@@ -8,7 +8,7 @@ use crate::baseline::Script;
 use crate::figure::Settings;
 use crate::pairs::{compare_less, measure};
 use crate::row::Row;
-use crate::steps::{cnn_spec, step_ms, step_program};
+use crate::steps::{BLOCK, cnn_spec, step_ms_in_blocks, step_program};
 
 /// T1: milliseconds per step, compared with the plain loop. T1b: four virtual shards, compared with one.
 ///
@@ -31,9 +31,9 @@ const fn cnn(first: usize, second: usize) -> usize {
     2 * 784 * 9 * first + 3 * (196 * 9 * first * second + 49 * second * 128 + 128 * 10)
 }
 
-/// The same for a text of 64 tokens in a transformer. A token attends to half of them on average.
-const fn transformer(layers: usize, width: usize) -> usize {
-    64 * 3 * (layers * (12 * width * width + 2 * 32 * width) + width * 257)
+/// The same for a text in a transformer. A token attends to half of the tokens on average.
+const fn transformer(layers: usize, width: usize, tokens: usize) -> usize {
+    tokens * 3 * (layers * (12 * width * width + tokens * width) + width * 257)
 }
 
 /// A model of T2.
@@ -60,25 +60,43 @@ pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         "data.batch=128",
         "train.epochs=20",
     ];
-    let wide_cnn = ["model.channels=[64, 128]", "train.epochs=5"];
+    let wide_cnn = ["model.channels=[64, 128]", "train.epochs=2"];
+    // About 35 steps of the wide transformer.
+    let short = folder.path().join("short.txt");
+    let novel = std::fs::read_to_string("configs/data/moby_dick.txt")?;
+    std::fs::write(&short, &novel[..novel.floor_char_boundary(45_000)])?;
+    let short = format!("data.dataset={}", short.display());
     let wide_transformer = [
         "model={kind: transformer, layers: 4, heads: 6, width: 384}",
+        &short,
         "data.batch=16",
         "train.epochs=1",
     ];
+    let long_texts = [
+        &wide_transformer[..],
+        &["data.text.context=256", "data.batch=4"],
+    ]
+    .concat();
     let models = [
         ("mlp", "0", &*images, &mlp[..], 128 * MLP),
         ("cnn", "0", &images, &[], 64 * cnn(16, 32)),
         ("cnn", "0.1", &images, &[], 64 * cnn(16, 32)),
         ("wide-cnn", "0", &images, &wide_cnn, 64 * cnn(64, 128)),
-        ("transformer", "0", text, &[], 32 * transformer(2, 64)),
-        ("transformer", "0.1", text, &[], 32 * transformer(2, 64)),
+        ("transformer", "0", text, &[], 32 * transformer(2, 64, 64)),
+        ("transformer", "0.1", text, &[], 32 * transformer(2, 64, 64)),
         (
             "wide-transformer",
             "0",
             text,
             &wide_transformer,
-            16 * transformer(4, 384),
+            16 * transformer(4, 384, 64),
+        ),
+        (
+            "wide-transformer-256",
+            "0",
+            text,
+            &long_texts,
+            4 * transformer(4, 384, 256),
         ),
     ];
     let pytorch = Script::of_peer("torch", "pytorch.py");
@@ -95,7 +113,7 @@ pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
             set,
             multiply_adds,
         };
-        // With one thread, a run of a wide model takes minutes.
+        // With one thread, the wide models would double the time of T2.
         let threads_min = if name.starts_with("wide") { 2 } else { 1 };
         for threads in threads_min..=2 {
             for engine in ["burn", "torch"] {
@@ -145,7 +163,9 @@ impl Model<'_> {
         .concat();
         // The slots of a worker share its cores.
         let slots = std::thread::available_parallelism()?.get() as u16 / threads;
-        let ours = || Ok([step_ms(self.spec, slots.max(1), &set)?]);
+        // Times are stored in milliseconds, which is exact enough for a single step of a wide model.
+        let block = if model.starts_with("wide") { 1 } else { BLOCK };
+        let ours = || Ok([step_ms_in_blocks(self.spec, slots.max(1), &set, block)?]);
         if engine == "torch" && ours().is_err() {
             return Ok(Vec::new()); // built without it
         }
