@@ -1,6 +1,9 @@
 //! The innermost loops of the matrix product. They add the terms of one block to a tile of the output, whose sums are in registers.
 //!
-//! The left side of a tile is copied first, so that the loop over the terms finds each value at a constant distance from one address.
+//! The left side of a tile is copied first, so that the loop over the terms finds each value at a constant distance from one address. A narrow
+//! product uses each value too seldom to pay for that copy; see [`narrow`].
+
+mod narrow;
 
 use std::slice;
 
@@ -105,6 +108,9 @@ struct Left<'a, const R: usize> {
 impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, T, R, P, V> {
     #[inline(always)]
     fn add(self, operands: Operands<'_, '_>) {
+        if narrow::is_faster(&operands) {
+            return self.add_in_place(operands);
+        }
         match operands.left.is_by_column() {
             true => self.add_by_columns(operands.left, operands.right, operands.output),
             false => self.add_by_rows(operands.left, operands.right, operands.output),
@@ -276,16 +282,7 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
                 self.add_piece::<H, W, ROW, TERM>(last, [one_rest, other_rest], &mut sums);
                 unrolled::<H>(
                     #[inline(always)]
-                    |row| {
-                        let (output, _) =
-                            S::as_mut_simd_f32s(&mut output[row][first..first + W * LANES]);
-                        for panel in 0..W {
-                            for vector in 0..V {
-                                let value = &mut output[panel * V + vector];
-                                *value = self.simd.add_f32s(*value, sums[row][panel][vector]);
-                            }
-                        }
-                    },
+                    |row| self.add_sums(sums[row], &mut output[row][first..]),
                 );
             },
         );
@@ -309,16 +306,37 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
             }
             unrolled::<H>(
                 #[inline(always)]
-                |row| {
-                    let value = self.simd.splat_f32s(left[row * ROW + term % LANES * TERM]);
-                    for panel in 0..W {
-                        for vector in 0..V {
-                            let sum = &mut sums[row][panel][vector];
-                            *sum = self.step.add(self.simd, value, right[panel][vector], *sum);
-                        }
-                    }
-                },
+                |row| self.add_term(left[row * ROW + term % LANES * TERM], right, &mut sums[row]),
             );
+        }
+    }
+
+    /// Adds one term to the sums of a row.
+    #[inline(always)]
+    fn add_term<const W: usize>(
+        self,
+        left: f32,
+        right: [[S::f32s; V]; 2],
+        sums: &mut [[S::f32s; V]; W],
+    ) {
+        let left = self.simd.splat_f32s(left);
+        for panel in 0..W {
+            for vector in 0..V {
+                let sum = &mut sums[panel][vector];
+                *sum = self.step.add(self.simd, left, right[panel][vector], *sum);
+            }
+        }
+    }
+
+    /// Adds the sums of a row to the first `W` lines of `output`.
+    #[inline(always)]
+    fn add_sums<const W: usize>(self, sums: [[S::f32s; V]; W], output: &mut [f32]) {
+        let (output, _) = S::as_mut_simd_f32s(&mut output[..W * LANES]);
+        for panel in 0..W {
+            for vector in 0..V {
+                let value = &mut output[panel * V + vector];
+                *value = self.simd.add_f32s(*value, sums[panel][vector]);
+            }
         }
     }
 }
