@@ -11,8 +11,9 @@ use rustls::Connection;
 use crate::shared_memory::SharedMemory;
 use crate::silence;
 
-/// Maximum size of data that is encrypted but not sent yet.
-const TLS_BUFFER_BYTES: usize = 1 << 20;
+/// Maximum size of data that is encrypted but not sent yet. It is small, so that the network carries one piece of a message while the
+/// processor encrypts the next piece.
+const TLS_BUFFER_BYTES: usize = 64 << 10;
 
 pub(crate) struct Stream {
     tcp: TcpStream,
