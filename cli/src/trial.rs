@@ -166,7 +166,7 @@ fn describe(document: &TrialDocument) -> String {
                 ("from step", Right, &|a| a.from_step.to_string()),
                 ("started", Left, &|a| table::short_time(&a.started)),
                 ("end", Left, &|a| {
-                    let end = a.end.as_deref().unwrap_or("running");
+                    let end = text::attempt_end(a.end.as_deref().unwrap_or("running"));
                     let note = a.not_counted.as_ref().map_or("", |_| "not counted: ");
                     text::cut(&format!("{note}{}", end.replace('\n', " ")), 40)
                 }),
@@ -237,7 +237,7 @@ async fn why(global: &Global, selector: &str) -> Outcome {
             out.push_str(&format!("  {reason}\n"));
         }
         for a in &why.attempts {
-            let end = a.end.as_deref().unwrap_or("running");
+            let end = text::attempt_end(a.end.as_deref().unwrap_or("running"));
             let location = match a.worker.as_str() {
                 "" => String::new(), // an external client runs it
                 worker => format!(" on {worker} from step {}", a.from_step),

@@ -221,6 +221,10 @@ fn the_last_line_of_each_trial_is_kept() {
         let last = logs.as_array().unwrap().last().unwrap()["text"].to_string();
         assert!(last.contains("reached its target"), "{trial}: {logs}");
     }
+    for command in ["show", "why"] {
+        let shown = fleet.run(["trial", command, "last/0"]);
+        assert!(shown.exits(0).stdout.contains(" finished"), "{command}");
+    }
 }
 
 /// A killed `run` takes its workers with it, so its sweep can be cancelled at once. The next `run` pauses it and says so.

@@ -125,6 +125,7 @@ fn for_people(kind: &Kind<'_>, text: &str, passwords: Passwords) -> String {
     let text = match kind {
         Kind::Notice => format!("note: {text}"),
         Kind::Warning { .. } => format!("warning: {text}"),
+        Kind::TrialLog { .. } => bonfire_client::text::attempt_end(text),
         _ => text.to_owned(),
     };
     match passwords {

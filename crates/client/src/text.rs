@@ -159,6 +159,17 @@ pub fn visible(text: &str) -> String {
     out
 }
 
+/// The end of an attempt, or a log line with that end, in words for people. JSON and stored logs keep their text, since programs read it.
+pub fn attempt_end(text: &str) -> String {
+    match text.strip_suffix("reached its target") {
+        // A step or a member may come first.
+        Some(start) if start.is_empty() || start.ends_with(": ") || start.ends_with("] ") => {
+            format!("{start}finished")
+        }
+        _ => text.to_owned(),
+    }
+}
+
 /// A log line for the terminal. Of control characters and escape sequences, only tabs and colours are kept.
 pub fn log_line(line: &str) -> String {
     const ESCAPE: &str = "\u{1b}[";

@@ -43,7 +43,7 @@ const ATTEMPT_COLUMNS = [
   { name: "From step", get: (one) => one.from_step },
   { name: "Started", get: (one) => one.started, show: (one) => when(one.started) },
   { name: "Ended", get: (one) => one.ended, show: (one) => when(one.ended) },
-  { name: "Reason", class: "prose", get: (one) => (one.not_counted ? `${one.end} (not counted: ${one.not_counted})` : one.end) },
+  { name: "Reason", class: "prose", get: (one) => (one.not_counted ? `${one.end} (not counted: ${one.not_counted})` : one.end?.replace(/^reached its target$/, "finished")) },
 ];
 
 function logCard(lines) {
