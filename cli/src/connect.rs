@@ -286,6 +286,7 @@ async fn connect_or_start(data: &Path, only_reads: bool) -> Result<(Fleet, Local
             Err(failure) => return Err(failure),
         };
         if !is_patient {
+            local::check_not_elsewhere(data)?;
             let text = format!(
                 "{} is in use by a coordinator that does not answer",
                 data.display()

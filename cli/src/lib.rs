@@ -31,6 +31,8 @@ use output::errors::{Exit, Outcome};
 
 /// Time for background tasks to end after a command is done.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
+/// Workers and commands mostly wait, so they need no thread for each core of a large machine.
+const ASYNC_THREADS_MAX: usize = 8;
 
 /// Runs the command line.
 pub fn main() -> ExitCode {
@@ -86,9 +88,14 @@ fn start_logging(command: &Command) {
 }
 
 fn run_command(cli: &Cli) -> Outcome {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build();
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let serves_many = matches!(cli.command, Command::Serve(_) | Command::Coordinator(_));
+    if !serves_many
+        && std::thread::available_parallelism().is_ok_and(|cores| cores.get() > ASYNC_THREADS_MAX)
+    {
+        builder.worker_threads(ASYNC_THREADS_MAX);
+    }
+    let runtime = builder.enable_all().build();
     let runtime = runtime.map_err(|e| Error::failed(format!("cannot start: {e}")))?;
     let outcome = runtime.block_on(dispatch(cli));
     runtime.shutdown_timeout(SHUTDOWN_MAX);

@@ -45,7 +45,6 @@ pub use config::{
 };
 pub use peers::is_silent_member;
 pub use replication::group::node_of;
-pub use server::connections::raise_open_files_limit;
 pub use server::running::RunningCoordinator;
 
 use app::{Input, MainLoopParts, RunningLoop};

@@ -35,12 +35,12 @@ class Lab(Fleet):
         (self.folder / machine).mkdir(exist_ok=True)
         return self.folder / machine / name
 
-    def start(self, machine: str, gpus: int, *flags: str, before: str = "", **variables: str) -> None:
+    def start(self, machine: str, gpus: int, *flags: str, before: str = "", slots: int = 2, **variables: str) -> None:
         """Starts a worker, and waits until it is listed. `before`: commands for its shell."""
         variables |= {"LD_LIBRARY_PATH": str(self.folder), "STAND_IN_GPUS": ",".join(["80"] * gpus)}
         variables |= {"STAND_IN_FAULTS": str(self.fault(machine, "")), "BONFIRE_TOKEN": self.token}
         inherited = {name: value for name, value in os.environ.items() if name != "CUDA_VISIBLE_DEVICES"}
-        words = ["worker", f"--name={machine}", "--slots=2", f"--data={self.folder}/{machine}-data"]
+        words = ["worker", f"--name={machine}", f"--slots={slots}", f"--data={self.folder}/{machine}-data"]
         words += [f"--coordinator={self.address}", *flags]
         launcher = ["sh", "-c", f'{before}\nexec "$@"', "sh", self.binary]
         process = self.spawn(machine, *words, environment=inherited | variables, launcher=launcher)

@@ -25,6 +25,7 @@ use probe::Probe;
 
 pub use found::{Found, current_variables};
 pub use monitor::{Answer, GpuMonitor, Reading};
+pub use nvidia::library::reload as reload_library;
 pub use task::{TASK_ARGUMENT, task_main};
 
 const CUDA_VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
@@ -85,6 +86,15 @@ impl Gpu {
             (None, why) if !HAS_GPU => tracing::info!("built-in models cannot use {device}: {why}"),
             (None, why) => tracing::warn!("built-in models cannot use {device}: {why}"),
         }
+    }
+
+    /// `None` on a machine without NUMA, where the kernel says -1.
+    pub fn numa_node(&self) -> Option<usize> {
+        let file = format!(
+            "/sys/bus/pci/devices/{}/numa_node",
+            self.pci_address.as_ref()?
+        );
+        std::fs::read_to_string(file).ok()?.trim().parse().ok()
     }
 
     fn is_nvidia(&self) -> bool {

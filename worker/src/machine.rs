@@ -9,6 +9,8 @@ pub mod pod;
 pub mod process;
 pub mod remedy;
 pub mod slurm;
+pub mod topology;
+pub mod written;
 
 use std::path::Path;
 
@@ -18,9 +20,11 @@ use nix::sys::statfs::statfs;
 
 use self::slurm::SlurmJob;
 
+/// The type number of the file system.
+pub const NFS: u32 = 0x6969;
 /// The type numbers of NFS, Lustre, GPFS, BeeGFS, Ceph, CIFS, SMB2 and FUSE.
 const NETWORK_FILE_SYSTEMS: [u32; 8] = [
-    0x6969,
+    NFS,
     0x0BD0_0BD0,
     0x4750_4653,
     0x1983_0326,

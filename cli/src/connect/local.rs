@@ -10,13 +10,15 @@ use bonfire_coordinator::{
     ADDRESS, CoordinatorConfig, RunError, RunningCoordinator, StartError, discover,
 };
 use bonfire_proto::Token;
+use bonfire_store::Lock;
+use bonfire_store::ownership::{LOCK_FILE, marked_machine, other_machine};
 use bonfire_worker::{Gpus, WorkerConfig, WorkerEnd, WorkerError};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::args::LocalArgs;
-use crate::output::warn;
+use crate::output::{note, warn};
 
 /// How long workers go on without progress in saving and reporting when a local fleet ends.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
@@ -28,6 +30,8 @@ pub const SHORT_COMMAND_MAX: Duration = Duration::from_secs(10);
 /// How long to wait for a data directory that is locked although no coordinator listens. After a process is killed, its lock may remain
 /// until the children that it was starting are running.
 const LOCK_RELEASE_MAX: Duration = Duration::from_secs(2);
+/// After this time, a command says that it waits for the mark of another machine to become stale.
+const SILENT_START_MAX: Duration = Duration::from_secs(2);
 /// Time for connecting to a running coordinator.
 const CONNECT_MAX: Duration = Duration::from_millis(250);
 /// Time between two attempts to open a directory that is in use.
@@ -80,9 +84,7 @@ impl Owner {
 
 /// Whether a process has locked a file. `None`: there is no such file.
 fn is_locked(path: &Path) -> Option<bool> {
-    // Network file systems only lock files that are open for writing.
-    let file = File::options().write(true).open(path).ok()?;
-    Some(file.try_lock().is_err())
+    path.exists().then(|| Lock::EXCLUSIVE.is_blocked(path))
 }
 
 /// Whether a command such as `run` has workers in a data directory. `None`: no command has had any since a fleet last used the directory.
@@ -107,6 +109,16 @@ pub async fn is_listening(data: &Path) -> bool {
     };
     let connected = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await;
     matches!(connected, Ok(Ok(_)))
+}
+
+/// Refuses a data directory whose coordinator runs on another machine.
+pub fn check_not_elsewhere(data: &Path) -> Result<(), Error> {
+    let Some(host) = other_machine(data) else {
+        return Ok(());
+    };
+    let text = format!("{} is in use on the machine {host}", data.display());
+    Err(Error::unreachable(text)
+        .hint("run this command there, or wait until bonfire has ended there"))
 }
 
 /// How long to wait for a directory that is in use.
@@ -179,6 +191,7 @@ impl LocalCoordinator {
             let owner = Owner::of(data);
             let is_listening = owner != Owner::ShortCommand && is_listening(data).await;
             if began.elapsed() >= max_wait(owner, is_listening) {
+                check_not_elsewhere(data)?;
                 let at = discover(data)
                     .map_or_else(String::new, |(address, _)| format!(" at {address}"));
                 let text = format!("{} is in use by a running coordinator{at}", data.display());
@@ -197,7 +210,21 @@ impl LocalCoordinator {
 
     async fn try_start(config: CoordinatorConfig) -> Result<Option<LocalCoordinator>, Error> {
         let stop = CancellationToken::new();
-        match bonfire_coordinator::start(config, stop.clone()).await {
+        let data = config.data.clone();
+        let mut starting = std::pin::pin!(bonfire_coordinator::start(config, stop.clone()));
+        let started = match tokio::time::timeout(SILENT_START_MAX, &mut starting).await {
+            Ok(started) => started,
+            Err(_) => {
+                if let Some(host) = marked_machine(&data) {
+                    note(&format!(
+                        "a process on {host} has left {} open; waiting up to 30 s to be sure that the process has ended",
+                        data.display()
+                    ));
+                }
+                starting.await
+            }
+        };
+        match started {
             Ok(running) => Ok(Some(LocalCoordinator { running, stop })),
             Err(StartError::InUse { .. }) => Ok(None),
             Err(error) => Err(start_failure(&error)),
@@ -271,7 +298,7 @@ impl LocalCoordinator {
 
 /// Shows other commands that this one runs a sweep.
 pub struct SweepLock {
-    file: File,
+    file: Option<File>,
     path: PathBuf,
 }
 
@@ -281,20 +308,18 @@ impl SweepLock {
         let folder = data.join(SWEEP_LOCKS);
         std::fs::create_dir_all(&folder).ok()?;
         let path = folder.join(sweep);
-        let mut options = File::options();
-        options.read(true).write(true).create(true).truncate(false);
-        let file = options.open(&path).ok()?;
         // Several commands may run the same sweep.
-        file.lock_shared().ok()?;
+        let file = Some(Lock::SHARED.creating().waiting().take(&path).ok()?);
         Some(SweepLock { file, path })
     }
 }
 
 impl Drop for SweepLock {
     fn drop(&mut self) {
-        let _ = self.file.unlock();
+        // Closing is not enough while a child process that is just starting has the file, too.
+        let _ = self.file.take().map(|file| file.unlock());
         // Fails if another command still runs the sweep.
-        if self.file.try_lock().is_ok() {
+        if let Ok(_lock) = Lock::EXCLUSIVE.take(&self.path) {
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -323,10 +348,11 @@ impl Workers {
 
     /// Reserves a data directory for the workers of this command, which are not started yet. `None`: another command has workers there.
     pub fn reserve(data: &Path) -> Option<Workers> {
-        // If the file cannot be written, the workers run without a lock.
-        let lock = File::create(data.join(LOCAL_WORKERS)).ok();
-        let is_free = lock.as_ref().is_none_or(|lock| lock.try_lock().is_ok());
-        is_free.then(|| Workers::new(data, lock))
+        match Lock::EXCLUSIVE.creating().take(&data.join(LOCAL_WORKERS)) {
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => None,
+            // If the file cannot be written, the workers run without a lock.
+            lock => Some(Workers::new(data, lock.ok())),
+        }
     }
 
     /// Starts the workers. If the coordinator of the data directory ends and another process starts one, they connect to that.
@@ -410,8 +436,8 @@ fn idle_folders(parent: &Path) -> impl Iterator<Item = (PathBuf, File)> + use<> 
 }
 
 fn lock_if_idle(folder: PathBuf) -> Option<(PathBuf, File)> {
-    let lock = File::open(folder.join("lock")).ok()?;
-    lock.try_lock().is_ok().then_some((folder, lock))
+    let lock = Lock::EXCLUSIVE.take(&folder.join(LOCK_FILE)).ok()?;
+    Some((folder, lock))
 }
 
 fn start_failure(error: &StartError) -> Error {
@@ -440,8 +466,7 @@ mod tests {
             std::fs::write(folder(number).join("cache/blob"), b"copy").unwrap();
             std::fs::write(folder(number).join("lock"), b"7").unwrap();
         }
-        let running = File::open(folder("1").join("lock")).unwrap();
-        running.try_lock().unwrap();
+        let _running = Lock::EXCLUSIVE.take(&folder("1").join("lock")).unwrap();
         remove_worker_caches(data.path());
         assert!(!folder("0").join("cache").exists() && folder("0").join("lock").exists());
         assert!(folder("1").join("cache/blob").exists());

@@ -11,6 +11,7 @@ use bonfire_coordinator::{Created, Gaps, create_backup, store_of};
 use serde_json::{Value, json};
 
 use crate::args::Global;
+use crate::connect::local::check_not_elsewhere;
 use crate::output::errors::Outcome;
 use crate::output::{note, print_result, warn};
 
@@ -23,6 +24,8 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
         let failure = Error::not_found(format!("no fleet was ever started in {}", data.display()));
         return Err(failure.hint("run this on the coordinator's machine, with its --data DIR"));
     }
+    // Neither the lock that holds back deletions nor the shared memory of SQLite reaches another machine.
+    check_not_elsewhere(&data)?;
     let failed = |e: io::Error| {
         Error::failed(format!(
             "cannot copy {} to {}: {e}",

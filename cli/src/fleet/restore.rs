@@ -7,6 +7,7 @@ use std::path::Path;
 
 use bonfire_client::{Error, cannot_write, text};
 use bonfire_coordinator::{RESTORING, Restored, inherit_jobs, restore_backup, store_of};
+use bonfire_store::Lock;
 use serde_json::json;
 
 use super::backup::print_with_gaps;
@@ -86,10 +87,12 @@ fn begin(data: &Path) -> io::Result<File> {
     // Private, like any data directory.
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true).mode(0o700).create(data)?;
-    let lock = File::create(data.join(RESTORING))?;
-    if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
-        return Err(io::Error::other("another restore is running there"));
-    }
+    let lock = match Lock::EXCLUSIVE.creating().take(&data.join(RESTORING)) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            return Err(io::Error::other("another restore is running there"));
+        }
+        locked => locked?,
+    };
     for entry in fs::read_dir(data)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {

@@ -5,6 +5,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bonfire_store::Lock;
+use bonfire_store::ownership::other_machine;
+
 use crate::output::warn_always;
 
 const PREFIX: &str = "bonfire-worker-";
@@ -12,7 +15,7 @@ const LOCK: &str = "in-use";
 
 pub struct TemporaryFolder {
     pub path: PathBuf,
-    _lock: File,
+    lock: Option<File>,
 }
 
 impl TemporaryFolder {
@@ -24,20 +27,28 @@ impl TemporaryFolder {
             .tempdir_in(parent)?
             .keep();
         // Other workers take folders whose lock is free, so the file is locked before it gets its name.
-        let _lock = File::create(path.join("new"))?;
-        _lock.try_lock()?;
+        let lock = Lock::EXCLUSIVE.creating().take(&path.join("new"))?;
         fs::rename(path.join("new"), path.join(LOCK))?;
-        let (account, new) = (_lock.metadata()?.uid(), TemporaryFolder { path, _lock });
+        let account = lock.metadata()?.uid();
+        let new = TemporaryFolder {
+            path,
+            lock: Some(lock),
+        };
         let abandoned = fs::read_dir(parent)?.flatten().filter_map(|entry| {
             let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX)
                 && entry
                     .metadata()
                     .is_ok_and(|folder| folder.is_dir() && folder.uid() == account);
-            let _lock = is_ours.then(|| File::open(entry.path().join(LOCK)))?.ok()?;
-            _lock.try_lock().is_ok().then(|| TemporaryFolder {
-                path: entry.path(),
-                _lock,
-            })
+            let path = entry.path();
+            let lock = Some(
+                is_ours
+                    .then(|| Lock::EXCLUSIVE.take(&path.join(LOCK)))?
+                    .ok()?,
+            );
+            // Some clusters have the folder for temporary files on a shared disk.
+            other_machine(&path)
+                .is_none()
+                .then(|| TemporaryFolder { path, lock })
         });
         // Dropping the others deletes them, unless they have files too. The folder that has had no worker for longest comes first.
         let with_files: Vec<TemporaryFolder> =
@@ -62,6 +73,9 @@ impl Drop for TemporaryFolder {
     /// After an error, the next temporary worker deletes the rest.
     fn drop(&mut self) {
         if !self.has_files() {
+            let _ = bonfire_launch::files::remove_all(&self.path);
+            // NFS keeps the folder as long as its lock file is open.
+            self.lock = None;
             let _ = bonfire_launch::files::remove_all(&self.path);
             return;
         }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use bonfire_client::{Error, text};
-use bonfire_coordinator::{CoordinatorConfig, WORKER_TOKEN, raise_open_files_limit};
+use bonfire_coordinator::{CoordinatorConfig, WORKER_TOKEN};
 use bonfire_proto::Token;
 use bonfire_proto::address::{normalize, of_coordinator};
 use bonfire_worker::{Flags, WorkerConfig, WorkerEnd, WorkerError, may_be_shared};
@@ -83,7 +83,7 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
             .hint("list them with --join, or with join in the configuration"));
     }
     // Not in `up`, where users' programs would inherit the limit.
-    raise_open_files_limit();
+    bonfire_store::open_files::raise_limit();
     let (data, joined) = (config.data.clone(), config.join.clone());
     let names = config.certificate_names.clone();
     let coordinator = signals

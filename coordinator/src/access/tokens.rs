@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use bonfire_domain::limits::UserLimits;
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::Token;
+use bonfire_store::Lock;
 use serde::{Deserialize, Serialize};
 
 use crate::config::data_dir::{
@@ -120,9 +121,9 @@ pub(crate) fn all(data: &Path) -> Result<Vec<NamedToken>, TokensError> {
 /// Prevents other changes of any token until the result is dropped.
 fn lock(data: &Path) -> Result<fs::File, StartError> {
     let path = data.join(FILE).with_extension("lock");
-    let lock = fs::File::create(&path).map_err(|e| io_error(&path, e))?;
+    let lock = Lock::EXCLUSIVE.creating().waiting().take(&path);
+    let lock = lock.map_err(|e| io_error(&path, e))?;
     give_to_owner(&lock, &path);
-    lock.lock().map_err(|e| io_error(&path, e))?;
     Ok(lock)
 }
 

@@ -73,6 +73,7 @@ pub(super) fn write(copy: &Path, output: AtomicFile) -> io::Result<()> {
     let mut encoder = zstd::Encoder::new(output, COMPRESSION)?;
     encoder.include_checksum(true)?;
     let mut archive = tar::Builder::new(encoder);
+    archive.sparse(false); // otherwise a file without blocks, as small files are on some file systems, becomes zeros
     archive.append_dir_all(".", copy)?;
     let mut output = archive.into_inner()?.finish()?;
     output.flush()?;

@@ -1,6 +1,6 @@
 //! The data directory: its lock, the fleet's token, the address of the running coordinator, and the paths of all other data.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::WallMs;
 use bonfire_proto::Token;
+use bonfire_store::Lock;
+use bonfire_store::ownership::{LOCK_FILE, Ownership, other_machine};
 
 use crate::config::error::StartError;
 
@@ -19,7 +21,6 @@ pub(crate) const TOKEN: &str = "token";
 pub const ADDRESS: &str = "address";
 /// This file exists until a restore into the data directory has finished.
 pub const RESTORING: &str = "restoring";
-const LOCK: &str = "lock";
 pub(crate) const TIME: &str = "time";
 pub(crate) const LOG: &str = "log";
 /// This file exists while the running coordinator does not encrypt, although the token file has a fingerprint.
@@ -29,7 +30,7 @@ const UNENCRYPTED: &str = "unencrypted";
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
-    lock: File,
+    pub(crate) ownership: Ownership,
 }
 
 impl DataDir {
@@ -41,20 +42,20 @@ impl DataDir {
         create_private_dir(path)?;
         // An absolute path does not depend on the working directory.
         let path = fs::canonicalize(path).map_err(|e| io_error(path, e))?;
-        let lock_path = path.join(LOCK);
-        let lock = File::create(&lock_path).map_err(|e| io_error(&lock_path, e))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(StartError::InUse { data: path }),
+        let ownership = match Ownership::take(&path) {
+            Ok(ownership) => ownership,
+            Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
+                return Err(StartError::InUse { data: path });
+            }
             // Some network file systems have no locks.
-            Err(TryLockError::Error(e)) => return Err(io_error(&lock_path, e)),
-        }
+            Err(e) => return Err(io_error(&path.join(LOCK_FILE), e)),
+        };
         check_format(&path)?;
         // A killed coordinator leaves these behind.
         for name in [ADDRESS, UNENCRYPTED] {
             let _ = fs::remove_file(path.join(name));
         }
-        Ok(DataDir { path, lock })
+        Ok(DataDir { path, ownership })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -65,14 +66,14 @@ impl DataDir {
     /// wrote it has ended. `None` if the system does not tell its start.
     pub(crate) fn lock_id(&self) -> Option<String> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let lock = self.lock.metadata().ok()?;
+        let lock = self.ownership.lock_file().metadata().ok()?;
         Some(format!("{}.{}.{}", boot.trim(), lock.dev(), lock.ino()))
     }
 
     /// Differs between a directory and its copies. Renaming it, mounting it again and restarting the machine do not change it.
     pub(crate) fn identity(&self) -> String {
         let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let lock = self.lock.metadata().ok();
+        let lock = self.ownership.lock_file().metadata().ok();
         let inode = lock.as_ref().map_or(0, MetadataExt::ino);
         let created = lock.and_then(|lock| {
             lock.created()
@@ -164,8 +165,12 @@ impl DataDir {
 pub fn discover(data: &Path) -> Option<(String, Token)> {
     let address = fs::read_to_string(data.join(ADDRESS)).ok()?;
     // A copy of a directory has the address of the original's coordinator, but that does not hold the copy's lock.
-    let lock = File::open(data.join(LOCK)).ok()?;
-    if lock.try_lock_shared().is_ok() {
+    if !Lock::SHARED.is_blocked(&data.join(LOCK_FILE)) {
+        return None;
+    }
+    // On another machine, such an address would lead the token to whoever has that port.
+    let is_local = |at: SocketAddr| at.ip().is_loopback() || at.ip().is_unspecified();
+    if address.trim().parse().is_ok_and(is_local) && other_machine(data).is_some() {
         return None;
     }
     let mut token = Token::read(&data.join(TOKEN)).ok()?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_proto::client::{Cause, TOO_MANY_CONNECTIONS};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::resource::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -22,19 +22,6 @@ const RESERVED_FILES_MAX: usize = 2_048;
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 /// An error is logged again only after this long without one.
 const QUIET_MIN: Duration = Duration::from_secs(60);
-
-/// Raises this process's limit of open files as far as the system allows. Child processes inherit the limit, so a process that also runs
-/// users' programs should not call this: some programs fail with file descriptors above 1023.
-pub fn raise_open_files_limit() {
-    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
-        return;
-    };
-    // Some systems refuse a soft limit as high as the hard one. If all attempts fail, fewer connections are accepted.
-    let mut wanted = hard.min(1 << 20);
-    while wanted > soft && setrlimit(Resource::RLIMIT_NOFILE, wanted, hard).is_err() {
-        wanted /= 2;
-    }
-}
 
 /// Accepts the connections of one port.
 pub(crate) struct Acceptor {

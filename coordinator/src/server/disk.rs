@@ -76,7 +76,8 @@ impl Disk {
     }
 
     pub(crate) fn open_log(&self) -> Result<(DiskLog, Recovered), StartError> {
-        let (log, recovered) = DiskLog::open(&self.data.log()).map_err(StartError::Log)?;
+        let (mut log, recovered) = DiskLog::open(&self.data.log()).map_err(StartError::Log)?;
+        log.guard_writes(self.data.ownership.write_guard());
         check_log_not_lost(&self.data, &self.blobs, &recovered)?;
         Ok((log, recovered))
     }

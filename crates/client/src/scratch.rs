@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
+use bonfire_store::Lock;
 use tempfile::TempDir;
 
 use crate::{Error, cannot_write};
@@ -18,8 +19,7 @@ pub fn create(parent: &Path) -> Result<(TempDir, File), Error> {
         let folder = tempfile::Builder::new().prefix(IMPORT).tempdir_in(parent)?;
         // Other processes delete folders with an unlocked lock file, so the file is locked before it gets its name.
         let unnamed = folder.path().join("new");
-        let lock = File::create(&unnamed)?;
-        lock.try_lock()?;
+        let lock = Lock::EXCLUSIVE.creating().take(&unnamed)?;
         std::fs::rename(unnamed, folder.path().join(LOCK))?;
         Ok((folder, lock))
     });
@@ -33,11 +33,7 @@ fn remove_abandoned(parent: &Path) {
     };
     for entry in entries.filter_map(Result::ok) {
         let is_ours = entry.file_name().to_string_lossy().starts_with(IMPORT);
-        if is_ours
-            && let Ok(lock) = File::open(entry.path().join(LOCK))
-            && lock.try_lock().is_ok()
-        {
-            // The lock is held until everything is deleted.
+        if is_ours && Lock::EXCLUSIVE.take(&entry.path().join(LOCK)).is_ok() {
             let _ = std::fs::remove_dir_all(entry.path());
         }
     }

@@ -14,12 +14,12 @@ import json
 import os
 import stat
 import sys
-from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
-from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
+
+from bonfire_imports import after_import
 
 
 def _note(**note: object) -> None:
@@ -174,47 +174,13 @@ class _Output:
         self.show()
 
 
-_ADAPTERS: dict[str, tuple[str, Callable[[ModuleType], None]]] = {
-    "tensorboard.summary.writer.record_writer": ("events", _adapt_writer),
-    "tensorboardX.record_writer": ("events", _adapt_writer),
-    "torch.optim.optimizer": ("rate", _adapt_optimizer),
-}
-
-
-def _is_wanted(name: str) -> bool:
-    wanted = os.environ.get("BONFIRE_OBSERVE", "")
-    return name in _ADAPTERS and _ADAPTERS[name][0] in wanted
-
-
-def _adapt(name: str, module: ModuleType) -> None:
-    # Other versions of the library may lack what is adapted. The program must run all the same.
-    with suppress(AttributeError):
-        _ADAPTERS[name][1](module)
-
-
-class _Finder:
-    """Adapts a module when the program imports it."""
-
-    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
-        spec = PathFinder.find_spec(name, path) if _is_wanted(name) else None
-        if spec is None:
-            return None
-        loader: Any = spec.loader
-        run = loader.exec_module
-
-        def exec_module(module: ModuleType) -> None:
-            run(module)
-            _adapt(name, module)
-
-        loader.exec_module = exec_module
-        return spec
-
-
-if "output" in os.environ.get("BONFIRE_OBSERVE", "") and sys.hexversion >= 0x03080000:
+_wanted = os.environ.get("BONFIRE_OBSERVE", "")
+if "output" in _wanted and sys.hexversion >= 0x03080000:
     # The output may be closed or missing.
     with suppress(OSError, AttributeError):
         _Output().watch()
-sys.meta_path.insert(0, _Finder())
-# The preloader of a function has imported its libraries before.
-for _name in filter(_is_wanted, list(sys.modules)):
-    _adapt(_name, sys.modules[_name])
+if "events" in _wanted:
+    after_import("tensorboard.summary.writer.record_writer", _adapt_writer)
+    after_import("tensorboardX.record_writer", _adapt_writer)
+if "rate" in _wanted:
+    after_import("torch.optim.optimizer", _adapt_optimizer)

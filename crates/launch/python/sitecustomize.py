@@ -43,6 +43,8 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_register)
 if "BONFIRE_OBSERVE" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_observe")
+if "BONFIRE_THREADS" in os.environ and sys.hexversion >= 0x03070000:
+    __import__("bonfire_threads")
 if "BONFIRE_RESUME" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_restored_paths")
 # Before Python 3.10, only a command shows its name here, and not a module.

@@ -1,51 +1,22 @@
 //! The environment variables of a program: some of the worker's, those in the spec, and secrets that the spec names.
 
+mod inherited;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
 use bonfire_domain::spec::Program;
 
+use self::inherited::{affects_setup, inherited};
 use crate::python::python_dir;
+
+pub use self::inherited::is_of_network;
 
 /// Environment variable with the path of the metrics file. All processes of a program have it, so they can be found by it.
 pub const METRICS: &str = "BONFIRE_METRICS";
-/// Variables of the worker that all programs inherit. Others may contain secrets.
-const INHERITED: [&str; 4] = ["USER", "LOGNAME", "TZ", "TERM"];
-/// Prefixes of those that describe the machine's network, which containers share: for NCCL, libfabric, UCX and Gloo.
-const OF_NETWORK: [&str; 4] = ["NCCL_", "FI_", "UCX_", "GLOO_SOCKET_IFNAME"];
 /// Lists to which bonfire may add an entry.
 const LISTS: [&str; 3] = ["PATH", "PYTHONPATH", "no_proxy"];
-/// These describe what is installed on the machine, so programs in a container do not inherit them.
-const OF_MACHINE: [&str; 14] = [
-    "PATH",
-    "HOME",
-    "SHELL",
-    "LANG",
-    "TMPDIR",
-    "LD_LIBRARY_PATH",
-    "PYTHONPATH",
-    "VIRTUAL_ENV",
-    "CONDA_PREFIX",
-    "REQUESTS_CA_BUNDLE",
-    "HF_HOME",
-    "HF_HUB_CACHE",
-    "HF_ENDPOINT",
-    "TORCH_HOME",
-];
-/// Prefixes of further such variables.
-const PREFIXES_OF_MACHINE: [&str; 8] = [
-    "LC_",
-    "CUDA_",
-    "NVIDIA_",
-    "ROCR_",
-    "SSL_CERT_",
-    "PIP_",
-    "UV_",
-    "XDG_",
-];
-/// All programs inherit these, too, in lower or upper case.
-const PROXIES: [&str; 3] = ["http_proxy", "https_proxy", "no_proxy"];
 /// These set the number of threads or processes of libraries. MKL, OpenBLAS and numexpr follow the first one.
 const THREADS: [&str; 5] = [
     "OMP_NUM_THREADS",
@@ -53,20 +24,6 @@ const THREADS: [&str; 5] = [
     "PYTHON_CPU_COUNT",
     "RAYON_NUM_THREADS",
     "POLARS_MAX_THREADS",
-];
-
-/// Prefixes of the inherited variables that decide what `setup` installs or downloads. Others, such as `TERM`, differ between shells.
-const OF_SETUP: [&str; 10] = [
-    "PATH",
-    "HOME",
-    "PYTHONPATH",
-    "LD_LIBRARY_PATH",
-    "VIRTUAL_ENV",
-    "CONDA_",
-    "PIP_",
-    "UV_",
-    "HF_",
-    "TORCH_HOME",
 ];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,10 +35,6 @@ pub fn worker_variables() -> BTreeMap<String, String> {
     let texts = variables
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     texts.collect()
-}
-
-pub fn is_of_network(name: &str) -> bool {
-    OF_NETWORK.iter().any(|prefix| name.starts_with(prefix))
 }
 
 fn is_named(program: &Program, name: &String) -> bool {
@@ -102,18 +55,7 @@ impl Variables {
         worker: &BTreeMap<String, String>,
         threads: usize,
     ) -> Result<Variables, String> {
-        let is_inherited = |name: &str| {
-            let is_of_machine = OF_MACHINE.contains(&name)
-                || PREFIXES_OF_MACHINE.iter().any(|p| name.starts_with(p));
-            INHERITED.contains(&name)
-                || is_of_network(name)
-                || (is_of_machine && program.image.is_none())
-                || PROXIES.contains(&name.to_ascii_lowercase().as_str())
-        };
-        let inherited = worker.iter().filter(|(name, _)| is_inherited(name));
-        let mut all: BTreeMap<String, String> = inherited
-            .map(|(name, value)| (name.clone(), value.clone()))
-            .collect();
+        let mut all = inherited(worker, program.image.is_some());
         all.extend(THREADS.map(|name| (name.to_owned(), threads.to_string())));
         // Otherwise Python buffers its output.
         all.insert("PYTHONUNBUFFERED".to_owned(), "1".to_owned());
@@ -130,12 +72,24 @@ impl Variables {
         Ok(Variables(all))
     }
 
+    /// Tells `bonfire_threads.py` the number of threads, and the variables with that number which the spec has not set.
+    pub fn let_ranks_divide(&mut self, program: &Program, threads: usize) {
+        let mut names = THREADS.map(str::to_owned).to_vec();
+        names.retain(|name| !is_named(program, name));
+        if threads > 1 {
+            self.0.insert(
+                "BONFIRE_THREADS".to_owned(),
+                format!("{threads} {}", names.join(" ")),
+            );
+        }
+    }
+
     /// The variables on which the result of `setup` may depend.
     pub fn affecting_setup(&self, program: &Program) -> Variables {
         let mut variables = self.clone();
-        variables.0.retain(|name, _| {
-            is_named(program, name) || OF_SETUP.iter().any(|prefix| name.starts_with(prefix))
-        });
+        variables
+            .0
+            .retain(|name, _| is_named(program, name) || affects_setup(name));
         variables
     }
 

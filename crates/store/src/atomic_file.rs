@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use crate::Lock;
+
 /// A path that leads through more symbolic links than this is treated as a loop, as in Linux.
 const LINKS_MAX: usize = 40;
 
@@ -34,9 +36,11 @@ impl AtomicFile {
     pub fn create_private(path: &Path) -> io::Result<AtomicFile> {
         let (target, _) = AtomicFile::target(path)?;
         remove_abandoned(&target);
-        let atomic = AtomicFile::open(target, Some(Permissions::from_mode(0o600)))?;
+        let mut atomic = AtomicFile::open(target, Some(Permissions::from_mode(0o600)))?;
         // Where there are no locks, nothing is deleted either.
-        let _ = atomic.file.try_lock();
+        if let Ok(locked) = Lock::EXCLUSIVE.take(&atomic.part) {
+            atomic.file = locked;
+        }
         Ok(atomic)
     }
 
@@ -125,7 +129,7 @@ fn remove_abandoned(target: &Path) {
         let rest = found.strip_prefix(&start);
         let process = rest.and_then(|rest| rest.strip_suffix(".part"));
         if process.is_some_and(|id| id.parse::<u32>().is_ok())
-            && File::open(entry.path()).is_ok_and(|file| file.try_lock().is_ok())
+            && Lock::EXCLUSIVE.take(&entry.path()).is_ok()
         {
             let _ = fs::remove_file(entry.path());
         }

@@ -7,7 +7,7 @@ mod hold;
 mod writer;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 
+use crate::Lock;
 use crate::StoreError;
 pub use writer::BlobWriter;
 use writer::lock;
@@ -111,9 +112,7 @@ impl LocalBlobs {
     pub fn begin(&self, digest: Digest, offset: u64) -> Result<BlobWriter, StoreError> {
         let part = self.part(digest);
         let open = |e| StoreError::io("open", &part, e);
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false);
-        let Some(mut file) = lock(&options, &part).map_err(open)? else {
+        let Some(mut file) = lock(Lock::EXCLUSIVE.creating(), &part).map_err(open)? else {
             return Err(StoreError::Busy { digest });
         };
         let have = file.metadata().map_err(open)?.len();
@@ -225,7 +224,7 @@ impl LocalBlobs {
         is_due: impl FnOnce(&Path) -> bool,
     ) -> Result<(), StoreError> {
         // Waits for `hold_deletions`. Not all file systems can lock a directory.
-        let _shared = File::open(&self.dir).and_then(|dir| dir.lock_shared().map(|()| dir));
+        let _shared = Lock::SHARED.waiting().take(&self.dir);
         // An upload takes this lock to rename its file.
         let (path, mut verified) = (self.path(digest), self.verified());
         if !is_due(&path) {
@@ -240,7 +239,7 @@ impl LocalBlobs {
     /// Deletes an incomplete upload, unless it is active.
     pub fn delete_part(&self, digest: Digest) {
         let part = self.part(digest);
-        if let Ok(Some(_lock)) = lock(OpenOptions::new().read(true), &part) {
+        if let Ok(Some(_lock)) = lock(Lock::EXCLUSIVE, &part) {
             // If this fails, the next cleanup tries again.
             let _ = fs::remove_file(&part);
         }

@@ -1,4 +1,4 @@
-//! Files on disk: blobs, and the journals and segments in which the coordinator's tracker keeps metrics.
+//! Files on disk: locks, blobs, and the journals and segments in which the coordinator's tracker keeps metrics.
 //!
 //! Blobs are immutable and named by the BLAKE3 digest of their content. Everything is checked when it is read; errors for damaged data name
 //! the file.
@@ -7,6 +7,9 @@ mod atomic_file;
 pub mod blobs;
 mod error;
 pub mod journal;
+mod lock;
+pub mod open_files;
+pub mod ownership;
 pub mod segment;
 mod space;
 
@@ -14,5 +17,6 @@ pub use atomic_file::AtomicFile;
 pub use blobs::{BlobWriter, Check, LocalBlobs, blob_of, remove};
 pub use error::StoreError;
 pub use journal::Journal;
+pub use lock::Lock;
 pub use segment::{SegmentReader, TrialReports};
 pub use space::{disk_bytes, free_bytes};

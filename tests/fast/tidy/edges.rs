@@ -14,7 +14,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("bonfire-consensus", &[]),
     ("bonfire-pinning", &[]),
-    ("bonfire-launch", &["bonfire-domain"]),
+    ("bonfire-launch", &["bonfire-domain", "bonfire-store"]),
     ("bonfire-web", &["bonfire-domain"]),
     (
         "bonfire-proto",

@@ -1,5 +1,7 @@
 """Faults of a driver for which a worker waits too long for the usual tests. `scripts/soak.sh machines` runs this."""
 
+import shutil
+
 from support.lab import open_lab
 from support.waiting import wait_until
 
@@ -24,6 +26,9 @@ def test_a_driver_that_hangs_stops_neither_the_worker_nor_its_other_gpus(tmp_pat
         lab.fault("m", "GPU-1a.hangs").unlink()
         lab.wait_for("m", {})
         lab.fault("m", "driver.mismatch").touch()
+        # The update that causes a mismatch replaces the library.
+        library = tmp_path / "libnvidia-ml.so.1"
+        shutil.move(shutil.copy(library, tmp_path / "new"), library)
         lab.wait_for("m", {f"cuda:{number}": "unhealthy" for number in range(3)})
 
 

@@ -5,14 +5,21 @@
  *   driver.mismatch  the library does not start
  *   GPU-1a.lost      this GPU has fallen off the bus
  *   GPU-1a.damaged   it has damaged memory, and waits for a reset
+ *   GPU-1a.pending   it waits for a reset to remap a row
+ *   GPU-1a.failed    it could not remap a row
+ *   GPU-1a.ecc       it has had an uncorrected error since its last reset. All GPUs have had other errors
+ *   GPU-1a.unified   it has no memory of its own
  *   GPU-1a.hangs     questions about its memory do not return
  *   GPU-1a.closed    this process may not open it
- *   GPU-1a.used      a process fills it. The file may have the id of that process */
+ *   GPU-1a.used      a process fills it. The file may have the id of that process
+ *
+ * If the file `calls` exists there, it gets L when the library is loaded, and ( and ) when a session begins and ends. */
+#include <fcntl.h>
 #include <unistd.h>
 
 #include "gpus.h"
 
-enum { SUCCESS = 0, NO_PERMISSION = 4, NOT_FOUND = 6, TOO_SMALL = 7, GPU_IS_LOST = 15, VERSION_MISMATCH = 18 };
+enum { SUCCESS = 0, NOT_SUPPORTED = 3, NO_PERMISSION = 4, NOT_FOUND = 6, TOO_SMALL = 7, GPU_IS_LOST = 15, VERSION_MISMATCH = 18 };
 
 typedef struct {
   unsigned pid;
@@ -24,6 +31,13 @@ typedef struct {
   unsigned version;
   unsigned long long total, reserved, free, used;
 } Memory;
+
+typedef struct {
+  unsigned id, scope;
+  long long time, latency;
+  int type, result;
+  unsigned long long value;
+} Field;
 
 static Device devices[DEVICES_MAX];
 static int count;
@@ -53,12 +67,26 @@ static int find(int number, int slice, Device **found) {
   return NOT_FOUND;
 }
 
+static void record(char call) {
+  const char *folder = getenv("STAND_IN_FAULTS");
+  char path[4096];
+  if (!folder || snprintf(path, sizeof path, "%s/calls", folder) < 0) return;
+  int file = open(path, O_WRONLY | O_APPEND | O_CLOEXEC);
+  if (file >= 0 && write(file, &call, 1) >= 0) close(file);
+}
+
+__attribute__((constructor)) static void on_load(void) { record('L'); }
+
 int nvmlInit_v2(void) {
+  record('(');
   count = list_devices(devices);
   return fault("driver", "mismatch") >= 0 ? VERSION_MISMATCH : SUCCESS;
 }
 
-int nvmlShutdown(void) { return SUCCESS; }
+int nvmlShutdown(void) {
+  record(')');
+  return SUCCESS;
+}
 
 int nvmlSystemGetDriverVersion(char *text, unsigned length) {
   snprintf(text, length, "570.1");
@@ -84,6 +112,7 @@ int nvmlDeviceGetUUID(Device *device, char *text, unsigned length) {
 
 int nvmlDeviceGetMemoryInfo_v2(Device *device, Memory *memory) {
   while (has(device, "hangs")) usleep(50000);
+  if (has(device, "unified")) return NOT_SUPPORTED;
   memory->total = memory_bytes();
   memory->used = has(device, "used") ? memory->total / 8 * 7 : 0;
   return SUCCESS;
@@ -102,6 +131,34 @@ int nvmlDeviceGetRetiredPagesPendingStatus(Device *device, unsigned *is_pending)
   *is_pending = (unsigned)has(device, "damaged");
   return SUCCESS;
 }
+
+int nvmlDeviceGetFieldValues(Device *device, int length, Field *fields) {
+  enum { UNSIGNED = 1, REMAPPING_PENDING = 144, REMAPPING_FAILED = 145 };
+  for (Field *field = fields; field < fields + length; field++) {
+    field->type = UNSIGNED;
+    field->result = field->id == REMAPPING_PENDING || field->id == REMAPPING_FAILED ? SUCCESS : NOT_SUPPORTED;
+    field->value = (unsigned)has(device, field->id == REMAPPING_PENDING ? "pending" : "failed");
+  }
+  return SUCCESS;
+}
+
+int nvmlDeviceGetTotalEccErrors(Device *device, int is_uncorrected, int is_of_lifetime, unsigned long long *errors) {
+  *errors = !is_uncorrected || is_of_lifetime || has(device, "ecc");
+  return SUCCESS;
+}
+
+#ifdef PCI_BUS
+typedef struct {
+  char old_name[16];
+  unsigned domain, bus, device, ids[2];
+  char name[32];
+} Pci;
+
+int nvmlDeviceGetPciInfo_v3(Device *device, Pci *pci) {
+  *pci = (Pci){.bus = PCI_BUS, .device = (unsigned)device->number};
+  return SUCCESS;
+}
+#endif
 
 int nvmlDeviceGetMigMode(Device *device, unsigned *current, unsigned *pending) {
   *current = *pending = device->slices != WHOLE;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::WorkerId;
 use bonfire_launch::python::install_module;
+use bonfire_store::ownership::{LOCK_FILE, Ownership};
 
 use super::blobs::cache::Cache;
 use super::error::WorkerError;
@@ -15,15 +16,14 @@ use super::unsent::{Unsent, UnsentFile};
 use crate::config::WorkerConfig;
 use crate::protocol::leftovers::kill_leftovers;
 
-/// Name of the lock file in a data folder. It contains the id of the worker that uses the folder.
-const LOCK_FILE: &str = "lock";
 /// The folders with users' data, programs and checkpoints.
 const PRIVATE_FOLDERS: [&str; 3] = ["cache", "spool", "environments"];
 
 /// A data folder that is locked, and ready for a worker.
 pub(super) struct DataFolder {
     path: PathBuf,
-    lock_file: File,
+    /// Its lock file contains the id of the worker that uses the folder.
+    ownership: Ownership,
     /// For temporary files of attempts.
     pub spool: PathBuf,
     pub cache: Cache,
@@ -33,7 +33,7 @@ pub(super) struct DataFolder {
 impl DataFolder {
     pub fn open(config: &WorkerConfig) -> Result<DataFolder, WorkerError> {
         let path = config.data_dir.clone();
-        let lock_file = lock_folder(&path)?;
+        let ownership = lock_folder(&path)?;
         // Absolute, because programs have another working directory.
         let spool = std::path::absolute(path.join("spool")).map_err(failed_at(path.clone()))?;
         kill_leftovers(&spool);
@@ -43,7 +43,7 @@ impl DataFolder {
         let cache = cache.map_err(failed_at(path.join("cache")))?;
         Ok(DataFolder {
             path,
-            lock_file,
+            ownership,
             unsent_file: UnsentFile::new(&spool, &config.token),
             spool,
             cache,
@@ -62,7 +62,8 @@ impl DataFolder {
 
     /// See [`replace_owner`].
     pub fn replace_owner(&mut self, worker: WorkerId) -> Result<Option<WorkerId>, WorkerError> {
-        replace_owner(&mut self.lock_file, worker).map_err(failed_at(self.path.join(LOCK_FILE)))
+        replace_owner(self.ownership.lock_file(), worker)
+            .map_err(failed_at(self.path.join(LOCK_FILE)))
     }
 }
 
@@ -70,16 +71,10 @@ fn failed_at(path: PathBuf) -> impl FnOnce(io::Error) -> WorkerError {
     |source| WorkerError::Disk { path, source }
 }
 
-/// Locks the data folder, because two workers in one folder would delete each other's files. Returns the lock file.
-fn lock_folder(dir: &Path) -> Result<File, WorkerError> {
+/// Locks the data folder, because two workers in one folder would delete each other's files.
+fn lock_folder(dir: &Path) -> Result<Ownership, WorkerError> {
     let path = dir.join(LOCK_FILE);
-    let mut options = File::options();
-    options.read(true).write(true).create(true).truncate(false);
-    let opened = create_private(dir).and_then(|()| options.open(&path));
-    let locked = opened.and_then(|file| {
-        file.try_lock()?;
-        Ok(file)
-    });
+    let locked = create_private(dir).and_then(|()| Ownership::take(dir));
     locked.map_err(|source| match source.kind() {
         io::ErrorKind::WouldBlock => WorkerError::Taken {
             path: dir.to_owned(),
@@ -90,7 +85,7 @@ fn lock_folder(dir: &Path) -> Result<File, WorkerError> {
 
 /// Writes the id of this worker into the lock file. Returns the id of the worker that used the folder before. That worker has ended,
 /// because the lock was free.
-fn replace_owner(lock_file: &mut File, worker: WorkerId) -> io::Result<Option<WorkerId>> {
+fn replace_owner(mut lock_file: &File, worker: WorkerId) -> io::Result<Option<WorkerId>> {
     let mut text = String::new();
     lock_file.seek(SeekFrom::Start(0))?;
     // Ignores anything that is not an id.

@@ -22,7 +22,7 @@ use self::gpu::{Usage, decide_trouble, used_percent_max};
 use self::shared_memory::{CROWDED, SharedMemory};
 use super::error::WorkerError;
 use crate::config::WorkerConfig;
-use crate::gpus::{Found, GpuMonitor};
+use crate::gpus::{Found, GpuMonitor, reload_library};
 use crate::machine;
 
 /// Time between two readings of a GPU whose memory is being released.
@@ -170,6 +170,9 @@ impl Health {
     ) -> Option<impl Future<Output = ()> + Send + use<>> {
         if self.check.is_none() && devices.is_empty() && !self.engine.is_wanted() {
             return None;
+        }
+        if !devices.is_empty() {
+            reload_library();
         }
         // At once, so that the next attempt already waits for it.
         self.check.iter().for_each(Check::ask);

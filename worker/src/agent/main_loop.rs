@@ -54,6 +54,7 @@ pub async fn run(
     shutdown: CancellationToken,
 ) -> Result<WorkerEnd, WorkerError> {
     let mut folder = DataFolder::open(&config)?;
+    bonfire_store::open_files::raise_limit();
     bonfire_launch::locked_memory::allow_all();
     let kernels = config.data_dir.join("kernels");
     // A worker's slots never change. So for GPUs that come later, it leaves and joins as a new one, under the same name.

@@ -8,6 +8,7 @@ mod force;
 mod lines;
 mod process;
 mod spawn;
+mod task;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -20,7 +21,6 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::LogLine;
 use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Digest, Slot};
-use bonfire_proto::backoff::Pauses;
 use tokio::sync::{mpsc, oneshot};
 
 use self::cause::{Evidence, KillReason, decide_end};
@@ -36,14 +36,8 @@ use crate::protocol::launch::Launch;
 use crate::protocol::leftovers::{kill_leftovers, remove_preloader};
 
 pub use self::spawn::Spawner;
+pub use self::task::run_slot;
 pub use self::usage::Usage;
-
-/// Time between two checks of memory and time limits.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause before a process is started again. It doubles each time a process cannot be started, up to the maximum.
-const RESTART_PAUSES: Pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(5));
-/// Maximum time for a killed process to release its GPU.
-const GPU_RELEASE_MAX: Duration = Duration::from_secs(10);
 
 /// Settings for the executors of a slot.
 #[derive(Clone, Debug)]
@@ -111,6 +105,8 @@ pub enum SlotEvent {
     /// A log line of the attempt.
     Log(LogLine),
     Usage(Usage),
+    /// The first event of a slot that only starts a process when it gets work. The slot is ready.
+    Dormant,
     /// The process has ended during the attempt. It is replaced.
     Died(AttemptEnd),
 }
@@ -158,91 +154,6 @@ struct SlotState {
     has_gpu: bool,
 }
 
-/// Runs a slot until the channel for its orders is closed. Then ends its process.
-pub async fn run_slot(
-    slot: Slot,
-    config: SlotConfig,
-    spawner: Spawner,
-    mut orders: mpsc::Receiver<SlotOrder>,
-    events: mpsc::Sender<SlotEvents>,
-) {
-    let mut state = SlotState::new(slot, config);
-    let mut check = tokio::time::interval(CHECK_INTERVAL);
-    check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut failed_starts: u32 = 0;
-    let mut start_at = tokio::time::Instant::now();
-    loop {
-        if !state.unsent_events.is_empty() {
-            state.try_send_events(&events);
-        }
-        let is_agent_busy = !state.unsent_events.is_empty();
-        let SlotState {
-            process,
-            unsent_events,
-            ..
-        } = &mut state;
-        let has_process = process.is_some();
-        let output = tokio::select! {
-            biased;
-            order = orders.recv() => match order {
-                Some(order) => {
-                    state.log_stacks_before(&order).await;
-                    state.handle_order(order);
-                    None
-                }
-                None => break,
-            },
-            permit = events.reserve(), if is_agent_busy => match permit {
-                Ok(permit) => { permit.send((slot, std::mem::take(unsent_events))); None }
-                Err(_) => break,
-            },
-            output = next_output(process), if has_process && !is_agent_busy => Some(output),
-            () = tokio::time::sleep_until(start_at), if !has_process => {
-                let started = Process::start(&spawner, &state.launch(), state.config.nice).await;
-                match started {
-                    Ok(process) => {
-                        state.set_process(process);
-                        failed_starts = 0;
-                    }
-                    Err(error) => {
-                        tracing::error!(slot = slot.0, %error, "cannot start an executor");
-                        state.fail_start(&error);
-                        failed_starts = failed_starts.saturating_add(1);
-                    }
-                }
-                // Avoids a tight loop if processes end at once.
-                start_at = tokio::time::Instant::now() + RESTART_PAUSES.nth(failed_starts);
-                None
-            }
-            _ = check.tick(), if has_process => { state.check_limits(is_agent_busy).await; None }
-        };
-        if let Some(output) = output {
-            state.handle_output(output);
-        }
-        if state.must_replace {
-            state.must_replace = false;
-            match state.process.take() {
-                // The GPU's memory must be free before the agent learns that the slot is.
-                Some(process) if state.has_gpu => {
-                    let _ = tokio::time::timeout(GPU_RELEASE_MAX, process.kill_and_wait()).await;
-                }
-                process => process.into_iter().for_each(Process::kill_in_background),
-            }
-            start_at = tokio::time::Instant::now();
-        }
-    }
-    if let Some(process) = state.process {
-        process.kill_and_wait().await;
-    }
-}
-
-async fn next_output(process: &mut Option<Process>) -> ProcessOutput {
-    match process {
-        Some(process) => process.next_output().await,
-        None => std::future::pending().await,
-    }
-}
-
 impl SlotState {
     fn new(slot: Slot, config: SlotConfig) -> SlotState {
         SlotState {
@@ -261,10 +172,13 @@ impl SlotState {
         }
     }
 
+    fn has_work(&self) -> bool {
+        self.current.is_some() || self.preparing.is_some()
+    }
+
     /// The variables of the attempt or preparation that waits for a process, if it uses a GPU.
     fn gpu_variables(&self) -> Option<&[(String, String)]> {
-        let has_work = self.current.is_some() || self.preparing.is_some();
-        self.gpu_variables.as_deref().filter(|_| has_work)
+        self.gpu_variables.as_deref().filter(|_| self.has_work())
     }
 
     /// Must be called before an attempt or a preparation begins. Work on a GPU shares its process with no other work.
@@ -300,7 +214,7 @@ impl SlotState {
 
     /// Must be called if no process can be started. Ends the attempt that waits for the process; the leader starts it again later.
     fn fail_start(&mut self, error: &std::io::Error) {
-        if self.current.is_none() && self.preparing.is_none() {
+        if !self.has_work() {
             return;
         }
         let detail = format!("cannot start an executor: {error}");

@@ -113,7 +113,12 @@ impl Executor {
                 self.free_bins();
             }
             match self.inbox.next() {
-                ExecutorOrder::Setup { nice } => lower_priority(nice),
+                ExecutorOrder::Setup { nice, open_files } => {
+                    lower_priority(nice);
+                    if let Some(limit) = open_files {
+                        bonfire_store::open_files::set_limit(limit);
+                    }
+                }
                 ExecutorOrder::Begin(begin) => {
                     sigterm::forget();
                     let end = catch_panic(|| self.train(*begin));

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::order::GpuLoad;
 
+use super::nvidia::GpuProcess;
 use super::{Gpu, nvidia};
 
 /// Drivers report the load of at most the last second, so it is read several times for each point of a metric.
@@ -57,13 +58,17 @@ impl State {
 }
 
 struct Watched {
+    gpu: Gpu,
     state: Arc<Mutex<State>>,
     /// Makes the thread read at once. It ends after this was dropped.
     wake: SyncSender<()>,
 }
 
-/// By the name of the GPU in the fleet.
-pub struct GpuMonitor(BTreeMap<String, Watched>);
+pub struct GpuMonitor {
+    /// By the name of the GPU in the fleet.
+    gpus: BTreeMap<String, Watched>,
+    processes: Arc<Mutex<Vec<GpuProcess>>>,
+}
 
 impl GpuMonitor {
     /// # Errors
@@ -76,20 +81,53 @@ impl GpuMonitor {
             let (own, shared) = (gpu.clone(), Arc::clone(&state));
             let thread = std::thread::Builder::new().name("gpus".into());
             thread.spawn(move || watch(&own, &shared, &woken))?;
-            all.insert(gpu.device.clone(), Watched { state, wake });
+            all.insert(
+                gpu.device.clone(),
+                Watched {
+                    gpu: gpu.clone(),
+                    state,
+                    wake,
+                },
+            );
         }
-        Ok(GpuMonitor(all))
+        let processes = Arc::default();
+        if gpus.iter().any(|gpu| gpu.is_nvidia() && gpu.card.is_some()) {
+            let shared = Arc::downgrade(&processes);
+            std::thread::Builder::new()
+                .name("gpus".into())
+                .spawn(move || watch_processes(&shared))?;
+        }
+        Ok(GpuMonitor {
+            gpus: all,
+            processes,
+        })
+    }
+
+    /// One of these processes that was last seen on a GPU besides `own`, and the name of that GPU.
+    pub fn on_other_gpu(&self, pids: &[u32], own: &[String]) -> Option<(u32, String)> {
+        let is_own = |(number, uuid): &(usize, String)| {
+            let mut gpus = own.iter().filter_map(|device| self.gpus.get(device));
+            // A GPU that was lost at the start has no known UUID, or only the one in the configuration.
+            gpus.any(|Watched { gpu, .. }| {
+                gpu.has_name(uuid) || gpu.id == number.to_string() || uuid.starts_with(&gpu.id)
+            })
+        };
+        let processes = lock(&self.processes);
+        let found = processes
+            .iter()
+            .find(|process| pids.contains(&process.pid) && !is_own(&process.card))?;
+        Some((found.pid, format!("cuda:{}", found.card.0)))
     }
 
     /// The mean load and power of the latest readings, and the last memory use.
     pub fn reading(&self, device: &str) -> Reading {
         let combined = |gpu: &Watched| combine(&lock(&gpu.state).readings);
-        self.0.get(device).map(combined).unwrap_or_default()
+        self.gpus.get(device).map(combined).unwrap_or_default()
     }
 
     /// The GPUs whose load is known.
     pub fn loads(&self) -> Vec<GpuLoad> {
-        let loads = self.0.keys().filter_map(|device| {
+        let loads = self.gpus.keys().filter_map(|device| {
             let reading = self.reading(device);
             Some(GpuLoad {
                 device: device.clone(),
@@ -103,12 +141,12 @@ impl GpuMonitor {
 
     /// `None` before the first one.
     pub fn answer(&self, device: &str) -> Option<Answer> {
-        lock(&self.0.get(device)?.state).answer(Instant::now())
+        lock(&self.gpus.get(device)?.state).answer(Instant::now())
     }
 
     /// Has a GPU read soon.
     pub fn ask(&self, device: &str) {
-        if let Some(gpu) = self.0.get(device) {
+        if let Some(gpu) = self.gpus.get(device) {
             let _ = gpu.wake.try_send(()); // if the channel is full, somebody has already asked
         }
     }
@@ -118,7 +156,7 @@ impl GpuMonitor {
         let now = Instant::now();
         devices.iter().for_each(|device| self.ask(device));
         for device in devices {
-            while self.0.contains_key(device)
+            while self.gpus.contains_key(device)
                 && self.answer(device).is_none_or(|answer| answer.asked < now)
             {
                 tokio::time::sleep(WAIT_INTERVAL).await;
@@ -127,7 +165,7 @@ impl GpuMonitor {
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -159,6 +197,17 @@ fn watch(gpu: &Gpu, state: &Mutex<State>, woken: &Receiver<()>) {
         if woken.recv_timeout(READ_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
             return;
         }
+    }
+}
+
+fn watch_processes(shared: &Weak<Mutex<Vec<GpuProcess>>>) {
+    loop {
+        std::thread::sleep(READ_INTERVAL);
+        let Some(shared) = shared.upgrade() else {
+            return;
+        };
+        let processes = nvidia::processes(); // not under the lock, since the driver may hang
+        *lock(&shared) = processes;
     }
 }
 

@@ -1,18 +1,24 @@
 //! Lists and reads GPUs with NVIDIA's management library, which is part of the driver. Each call may hang.
-//!
-//! The library is loaded anew for each question. An open one would prevent the reset of a GPU, and would go on working after an update of
-//! the driver with which no new process can start.
+
+pub(super) mod library;
 
 use std::fs::File;
 use std::time::Duration;
 
 use bonfire_domain::placement::is_mig_slice;
-use nvml_wrapper::enums::device::UsedGpuMemory;
+use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError};
+use nvml_wrapper::enums::device::{SampleValue, UsedGpuMemory};
 use nvml_wrapper::error::NvmlError;
+use nvml_wrapper::structs::device::FieldId;
+use nvml_wrapper::sys_exports::field_id::{
+    NVML_FI_DEV_REMAPPED_FAILURE, NVML_FI_DEV_REMAPPED_PENDING,
+};
 use nvml_wrapper::{Device, Nvml};
 use tokio::sync::oneshot;
 
+use self::library::open;
 use super::{Gpu, Reading};
+use crate::machine;
 use crate::machine::process::tree::is_descendant;
 
 /// After this time, a driver counts as hanging. One that has to wake eight GPUs first may need several seconds.
@@ -40,19 +46,6 @@ pub(super) async fn list() -> Result<Vec<Gpu>, String> {
     let started = thread.spawn(move || sender.send(all()).is_ok());
     started.map_err(|error| format!("cannot start a thread that asks the driver: {error}"))?;
     listed.await.unwrap_or_else(|_| Err(no_answer()))
-}
-
-/// `None` if this machine has no library that can tell anything.
-fn open() -> Result<Option<Nvml>, String> {
-    match Nvml::init() {
-        Ok(nvml) => Ok(Some(nvml)),
-        Err(
-            NvmlError::LibloadingError(_)
-            | NvmlError::FailedToLoadSymbol(_)
-            | NvmlError::NotSupported,
-        ) => Ok(None),
-        Err(error) => Err(not_started(&error)),
-    }
 }
 
 fn not_started(error: &NvmlError) -> String {
@@ -109,7 +102,11 @@ fn all() -> Result<Vec<Gpu>, String> {
         let describe = |device: &Device<'_>, name: &str| Gpu {
             card: Some((index as usize, uuid.clone())),
             name: device.name().ok(),
-            memory: device.memory_info().ok().map(|memory| memory.total),
+            memory: match device.memory_info() {
+                // A GPU with unified memory, such as GB10, has none of its own.
+                Err(NvmlError::NotSupported) if !is_mig_slice(name) => Some(machine::memory()),
+                memory => memory.ok().map(|memory| memory.total),
+            },
             driver: driver.clone(),
             ..Gpu::unlisted(name)
         };
@@ -150,26 +147,82 @@ fn uuid_of(card: &Device<'_>, index: u32) -> Result<String, NvmlError> {
 pub(super) fn read(gpu: &Gpu) -> Result<Reading, String> {
     // No driver has confirmed the others, which the configuration names.
     let was_listed = gpu.card.is_some() || gpu.was_lost;
+    library::reload_if_replaced();
     let Some(nvml) = open()? else {
         return match was_listed {
             true => Err("NVIDIA's library can no longer be loaded".to_owned()),
             false => Ok(Reading::default()),
         };
     };
-    let read = locate(&nvml, gpu).and_then(|device| {
-        let needs_reset = device.are_pages_pending_retired().unwrap_or(false);
-        Ok((measure(&device)?, needs_reset))
-    });
-    match read {
-        Ok((_, true)) => Err("the driver reports damaged memory; reset the GPU".to_owned()),
-        Ok((reading, false)) => Ok(reading),
+    let read =
+        locate(&nvml, gpu).and_then(|device| Ok((measure(&device)?, damage(&nvml, gpu, &device))));
+    let reading = match read {
+        Ok((_, Some(damage))) => Err(format!("the driver reports damaged memory{damage}")),
+        Ok((reading, None)) => Ok(reading),
         Err(NvmlError::GpuLost) => Err("the driver reports it as lost".to_owned()),
         Err(error) if is_broken(&error) => Err(format!("the driver reports it as broken: {error}")),
         Err(NvmlError::NotFound | NvmlError::InvalidArg) if was_listed => {
             Err("the driver no longer lists it".to_owned())
         }
         Err(_) => Ok(Reading::default()),
+    };
+    library::keep(nvml, &gpu.device, reading.is_err());
+    reading
+}
+
+/// What is wrong with the memory of a GPU, and what to do. The A100 and later GPUs remap rows; earlier ones retire pages.
+fn damage(nvml: &Nvml, gpu: &Gpu, device: &Device<'_>) -> Option<&'static str> {
+    // The driver tells this only about whole GPUs.
+    let card = gpu.card.as_ref().filter(|_| is_mig_slice(&gpu.device));
+    let card = card.and_then(|(_, uuid)| nvml.device_by_uuid(uuid.as_str()).ok());
+    let card = card.as_ref().unwrap_or(device);
+    let is_set = |field| {
+        let samples = card.field_values_for(&[FieldId(field)]).unwrap_or_default();
+        let mut values = samples
+            .into_iter()
+            .flatten()
+            .flat_map(|sample| sample.value);
+        values.any(|value| matches!(value, SampleValue::U32(1..) | SampleValue::U64(1..)))
+    };
+    let errors = card.total_ecc_errors(MemoryError::Uncorrected, EccCounter::Volatile);
+    if is_set(NVML_FI_DEV_REMAPPED_FAILURE) {
+        Some(" (a row remapping has failed); have the GPU replaced")
+    } else if is_set(NVML_FI_DEV_REMAPPED_PENDING) {
+        Some(" (a row remapping is pending); reset the GPU")
+    } else if errors.is_ok_and(|count| count > 0) {
+        Some(" (uncorrected ECC errors); reset the GPU")
+    } else {
+        card.are_pages_pending_retired()
+            .ok()?
+            .then_some("; reset the GPU")
     }
+}
+
+/// A process that computes on a GPU.
+pub(super) struct GpuProcess {
+    pub pid: u32,
+    /// As [`Gpu::card`].
+    pub card: (usize, String),
+}
+
+/// The processes on all GPUs, also on the GPUs that this worker does not offer.
+pub(super) fn processes() -> Vec<GpuProcess> {
+    let Ok(Some(nvml)) = open() else {
+        return Vec::new();
+    };
+    let of_card = |index: u32| {
+        let device = nvml.device_by_index(index).ok()?;
+        let card = (index as usize, uuid_of(&device, index).ok()?);
+        let running = device.running_compute_processes().ok()?.into_iter();
+        Some(running.map(move |process| GpuProcess {
+            pid: process.pid,
+            card: card.clone(),
+        }))
+    };
+    (0..nvml.device_count().unwrap_or(0))
+        .filter_map(of_card)
+        .flatten()
+        .collect()
 }
 
 fn locate<'a>(nvml: &'a Nvml, gpu: &Gpu) -> Result<Device<'a>, NvmlError> {

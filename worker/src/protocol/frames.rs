@@ -39,6 +39,8 @@ pub enum ExecutorOrder {
     Setup {
         /// Added to its niceness, so that training does not slow down a coordinator on the same machine.
         nice: i32,
+        /// The limit that the worker had before it raised its own.
+        open_files: Option<u64>,
     },
     Begin(Box<Begin>),
     Prepare(Box<PrepareOrder>),
@@ -94,6 +96,8 @@ pub struct LocalProgram {
     pub trial_dir: PathBuf,
     /// Number of cores for the program.
     pub threads: usize,
+    /// The NUMA node of each of its GPUs, as far as the nodes are known.
+    pub gpu_nodes: Vec<usize>,
     /// Environment variables that select the program's GPUs.
     pub gpu_variables: Vec<(String, String)>,
     /// For a program with `build`: the variables with which built-in models use its first GPU.
@@ -424,7 +428,10 @@ mod tests {
     fn check(piece: usize) {
         let sent = vec![
             ExecutorOrder::End { save: true },
-            ExecutorOrder::Setup { nice: 10 },
+            ExecutorOrder::Setup {
+                nice: 10,
+                open_files: Some(1_024),
+            },
             ExecutorOrder::End { save: false },
             ExecutorOrder::Meet(Vec::new()),
         ];

@@ -21,6 +21,8 @@ pub enum Parts {
 pub struct PreparedRows {
     pub output: OutputShape,
     rows: Prepared,
+    /// Dropped after `rows`, which maps these files into memory. NFS cannot delete a folder with files that are in use.
+    _files: (std::fs::File, tempfile::TempDir),
 }
 
 impl PreparedRows {
@@ -72,15 +74,15 @@ impl PreparedRows {
         if rows.saturating_mul(row_bytes) > bytes_max {
             return Ok(None);
         }
-        let (folder, _lock) = client.scratch()?;
+        let (folder, lock) = client.scratch()?;
         let path = |digest: &Digest| files::path(folder.path(), digest);
         for file in manifest.files() {
             files::fetch_file(client, file.blob.digest, &path(&file.blob.digest)).await?;
         }
-        // The files are mapped into memory, and stay readable after the folder is deleted.
         Ok(Some(PreparedRows {
             rows: Prepared::open(&manifest, &path)?,
             output: manifest.output,
+            _files: (lock, folder),
         }))
     }
 

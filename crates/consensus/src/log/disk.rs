@@ -40,6 +40,7 @@ pub struct DiskLog {
     snapshot_index: u64,
     /// Whether the log must not be used any more.
     is_broken: bool,
+    before_write: Box<dyn Fn() + Send + Sync>,
 }
 
 struct SealedSegment {
@@ -136,7 +137,13 @@ impl LogStore for DiskLog {
 }
 
 impl DiskLog {
+    /// Calls `guard` before each write. It must not return if the directory has another owner.
+    pub fn guard_writes(&mut self, guard: impl Fn() + Send + Sync + 'static) {
+        self.before_write = Box::new(guard);
+    }
+
     fn check_usable(&self) -> Result<(), LogError> {
+        (self.before_write)();
         if self.is_broken {
             Err(LogError::Broken)
         } else {

@@ -4,13 +4,14 @@ mod archive;
 mod hidden;
 mod store;
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bonfire_domain::Digest;
+use bonfire_store::Lock;
 use serde_json::Value;
 
 use crate::container::runtime::Runtime;
@@ -145,14 +146,12 @@ impl Images<'_> {
 
     fn lock(&self, name: &str) -> Result<Note, String> {
         fs::create_dir_all(&self.folder).map_err(cannot("make a folder for images"))?;
-        let lock = File::create(self.path(name, "lock")).map_err(cannot("lock it"))?;
-        loop {
-            match lock.try_lock() {
-                Ok(()) => break,
-                Err(TryLockError::WouldBlock) if (self.wait)() => {}
-                Err(error) => return Err(cannot("lock it")(error.into())),
+        let lock = loop {
+            match Lock::EXCLUSIVE.creating().take(&self.path(name, "lock")) {
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && (self.wait)() => {}
+                locked => break locked.map_err(cannot("lock it"))?,
             }
-        }
+        };
         Ok(Note {
             path: self.path(name, "json"),
             _lock: lock,

@@ -1,6 +1,6 @@
 //! Writes an upload to a partial file, which becomes the blob if its digest is right.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 
 use super::{LocalBlobs, sync_dir};
+use crate::Lock;
 use crate::StoreError;
 
 /// A blob that is being written. If it is dropped, the partial file is kept, so that the upload can continue.
@@ -98,12 +99,12 @@ impl BlobWriter {
 }
 
 /// Opens and locks a partial file; `None` if it is already locked. While it is open, no other upload or deletion uses its path.
-pub(super) fn lock(options: &OpenOptions, part: &Path) -> io::Result<Option<File>> {
+pub(super) fn lock(how: Lock, part: &Path) -> io::Result<Option<File>> {
     loop {
-        let file = options.open(part)?;
-        if file.try_lock().is_err() {
-            return Ok(None);
-        }
+        let file = match how.take(part) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
+            locked => locked?,
+        };
         // The previous owner of the lock may have renamed or deleted the file. Then the path has another file or none, and is opened again.
         let opened = file.metadata()?;
         match fs::metadata(part) {

@@ -107,6 +107,11 @@ impl Loader {
         let host = &self.host;
         let slots_from = |slot: Slot| self.slots_from(order, slot, spec);
         local.gpus = self.gpus_of(order, spec);
+        let own = host
+            .gpus
+            .iter()
+            .filter(|gpu| local.gpus.contains(&gpu.device));
+        local.gpu_nodes = own.filter_map(gpus::Gpu::numa_node).collect();
         local.threads = machine::threads(host.cores, &host.slots, &slots_from(order.slot));
         // Other programs bring their own CUDA, as PyTorch and images do.
         if let Some(gpu) = self

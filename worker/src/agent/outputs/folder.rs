@@ -4,7 +4,7 @@
 //! afterwards is *set aside*: it moves to a folder of its own in `outputs`, so that the trial's next attempt has the old path.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use bonfire_domain::outputs::Writer;
 use bonfire_domain::{AttemptId, Digest, WallMs};
 use bonfire_launch::files::remove_all;
+use bonfire_store::Lock;
 use serde::{Deserialize, Serialize};
 
 use super::list::entries;
@@ -132,8 +133,7 @@ impl Folder {
 
     /// Whether other members still work in it.
     pub(super) fn has_guests(&self) -> bool {
-        File::open(guest_lock(&self.trial))
-            .is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+        Lock::EXCLUSIVE.is_blocked(&guest_lock(&self.trial))
     }
 
     pub fn write_record(&self) -> io::Result<()> {

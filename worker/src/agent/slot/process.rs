@@ -85,7 +85,8 @@ impl Process {
             drain_deadline: None,
             child,
         };
-        process.send_order(&ExecutorOrder::Setup { nice });
+        let open_files = bonfire_store::open_files::original_limit();
+        process.send_order(&ExecutorOrder::Setup { nice, open_files });
         Ok(process)
     }
 

@@ -1,5 +1,6 @@
 //! Measures how much processor time and memory the processes of an attempt use.
 
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use nix::unistd::{SysconfVar, sysconf};
@@ -9,22 +10,42 @@ use crate::machine::process::memory;
 /// Time between two points of the metrics `system.*`.
 const INTERVAL: Duration = Duration::from_secs(15);
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Usage {
     /// The mean since the last measurement; 100 is one core.
     pub cpu_percent: f64,
+    /// Shared pages count once.
     pub memory_bytes: u64,
+    pub pids: Vec<u32>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct UsageMeter {
     /// The time of the last measurement, and the processor time until then in clock ticks.
     last: Option<(Instant, u64)>,
+    /// Counting the pages of large processes takes seconds, so the slot does not wait for it.
+    counting: Option<JoinHandle<Usage>>,
 }
 
 impl UsageMeter {
-    /// The usage, if the interval has passed. The first call starts it.
-    pub fn measure(&mut self, now: Instant, pids: impl FnOnce() -> Vec<u32>) -> Option<Usage> {
+    /// Begins a measurement once in each interval. A later call returns the result.
+    pub fn poll(&mut self, now: Instant, pids: &dyn Fn() -> Vec<u32>) -> Option<Usage> {
+        if self.counting.is_none() {
+            let thread = std::thread::Builder::new().name("usage".into());
+            self.counting = thread.spawn(self.measure(now, pids)?).ok();
+        }
+        self.counting
+            .take_if(|thread| thread.is_finished())?
+            .join()
+            .ok()
+    }
+
+    /// What computes the usage, if the interval has passed. The first call starts the interval.
+    fn measure(
+        &mut self,
+        now: Instant,
+        pids: &dyn Fn() -> Vec<u32>,
+    ) -> Option<impl FnOnce() -> Usage + use<>> {
         if self.last.is_some_and(|(time, _)| now - time < INTERVAL) {
             return None;
         }
@@ -34,9 +55,11 @@ impl UsageMeter {
         let (time, earlier_ticks) = self.last.replace((now, ticks))?;
         let ticks_per_second = sysconf(SysconfVar::CLK_TCK).ok()??;
         let seconds = ticks.saturating_sub(earlier_ticks) as f64 / ticks_per_second as f64;
-        Some(Usage {
+        let bytes = |pid: &u32| memory::share(*pid).or_else(|| memory::used(*pid));
+        Some(move || Usage {
             cpu_percent: (1e3 * seconds / (now - time).as_secs_f64()).round() / 10.0,
-            memory_bytes: pids.into_iter().filter_map(memory::used).sum(),
+            memory_bytes: pids.iter().filter_map(bytes).sum(),
+            pids,
         })
     }
 }
@@ -66,8 +89,8 @@ mod tests {
     fn usage_is_measured_once_in_each_interval() {
         let (mut meter, start) = (UsageMeter::default(), Instant::now());
         let times = [0, 14, 15, 29, 31].map(|seconds| start + Duration::from_secs(seconds));
-        let found = times.map(|now| meter.measure(now, || vec![std::process::id()]));
-        let has_memory = found.map(|usage| usage.is_some_and(|usage| usage.memory_bytes > 0));
+        let found = times.map(|now| meter.measure(now, &|| vec![std::process::id()]));
+        let has_memory = found.map(|usage| usage.is_some_and(|usage| usage().memory_bytes > 0));
         assert_eq!(has_memory, [false, false, true, false, true]);
     }
 }

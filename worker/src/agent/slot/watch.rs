@@ -109,14 +109,15 @@ impl SlotState {
             };
             self.memory += memory::used_together(&processes, limit);
         }
-        let program = current.program.iter();
         let pids = || {
-            program
+            current
+                .program
+                .iter()
                 .flat_map(|program| program.processes(pid))
                 .chain([pid])
                 .collect()
         };
-        if let Some(usage) = current.usage.measure(now, pids) {
+        if let Some(usage) = current.usage.poll(now, &pids) {
             // In most programs only the first process prints. If the others wait for each other, it stops printing.
             let is_silent_by_design = current.program.is_some() && current.id.attempt.member() > 0;
             if is_silent_by_design && usage.cpu_percent >= BUSY_PERCENT_MIN {

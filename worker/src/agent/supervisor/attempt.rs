@@ -53,6 +53,8 @@ pub(super) struct ActiveAttempt {
     pub(super) keeping: Option<Keeping>,
     /// Its GPUs, such as `cuda:0`.
     pub(super) devices: Vec<String>,
+    /// Whether a warning has said that it uses a GPU besides those.
+    pub(super) has_used_other_gpu: bool,
     /// The epoch of its last metric.
     pub(super) epoch: f64,
     /// Checkpoints that were uploaded.
@@ -90,6 +92,7 @@ impl ActiveAttempt {
             progress: Progress::default(),
             keeping: None,
             devices: Vec::new(),
+            has_used_other_gpu: false,
             epoch: 0.0,
             published: Vec::new(),
             late_values: BTreeMap::new(),

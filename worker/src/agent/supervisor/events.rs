@@ -26,7 +26,14 @@ impl SlotSupervisors {
                 }
                 self.reports.with(|reports| reports.add_log(id, line));
             }
-            (SlotEvent::Usage(usage), Some(id)) => self.report_usage(slot, id, usage),
+            (SlotEvent::Usage(usage), Some(id)) => {
+                self.report_usage(slot, id, &usage);
+                return Vec::from_iter(self.warn_of_other_gpu(slot, id, &usage.pids));
+            }
+            (SlotEvent::Dormant, _) => {
+                let event = ExecutorEvent::Ready;
+                return vec![SessionInput::Executor { slot, event }];
+            }
             (SlotEvent::Died(end), Some(id)) => {
                 if let Some(attempt) = self.attempt(slot, id) {
                     attempt.end = Some(end);

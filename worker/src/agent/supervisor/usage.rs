@@ -1,19 +1,22 @@
 //! What attempts use and where they are: the metrics `system.*`, and stacks.
 
-use bonfire_domain::metric::{Point, SYSTEM_PREFIX};
+use bonfire_domain::metric::{LogLine, Point, SYSTEM_PREFIX};
+use bonfire_domain::order::WorkerEvent;
 use bonfire_domain::pace::Pace;
+use bonfire_domain::session::SessionInput;
 use bonfire_domain::spec::AttemptLimits;
 use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Slot};
 use tokio::sync::oneshot;
 
+use super::attempt::event_input;
 use super::{SlotSupervisors, send_order};
 use crate::agent::slot::{SlotOrder, Usage};
 use crate::gpus::Reading;
 use crate::machine::clock;
 
 impl SlotSupervisors {
-    pub(super) fn report_usage(&mut self, slot: Slot, id: AttemptId, usage: Usage) {
+    pub(super) fn report_usage(&mut self, slot: Slot, id: AttemptId, usage: &Usage) {
         let Some(attempt) = self.attempt(slot, id) else {
             return;
         };
@@ -21,6 +24,46 @@ impl SlotSupervisors {
         let monitor = &self.health.monitor;
         let gpus: Vec<Reading> = devices.iter().map(|gpu| monitor.reading(gpu)).collect();
         self.report_system(slot, id, values(id.attempt.member(), usage, &gpus));
+    }
+
+    /// Warns once if one of the attempt's processes is on a GPU that its trial has not got.
+    pub(super) fn warn_of_other_gpu(
+        &mut self,
+        slot: Slot,
+        id: AttemptId,
+        pids: &[u32],
+    ) -> Option<SessionInput> {
+        // The members of a trial on one machine see each other's GPUs.
+        let attempts = self
+            .supervisors
+            .iter()
+            .filter_map(|one| one.attempt.as_ref());
+        let members = attempts.filter(|attempt| attempt.id.trial == id.trial);
+        let mut own: Vec<String> = members
+            .flat_map(|attempt| attempt.devices.clone())
+            .collect();
+        own.dedup();
+        let (pid, other) = self.health.monitor.on_other_gpu(pids, &own)?;
+        if std::mem::replace(&mut self.attempt(slot, id)?.has_used_other_gpu, true) {
+            return None;
+        }
+        let own = if own.is_empty() {
+            "no GPU".to_owned()
+        } else {
+            own.join(", ")
+        };
+        let text = format!(
+            "the trial has {own}, but its process {pid} uses {other} of {}, where other work may run out of memory: \
+             the program must not change CUDA_VISIBLE_DEVICES; resources.gpu asks for GPUs",
+            self.worker_name
+        );
+        let line = LogLine {
+            time: clock::wall(),
+            text: format!("warning: {text}"),
+        };
+        self.reports.with(|reports| reports.add_log(id, line));
+        let topic = "other-gpu".to_owned();
+        Some(event_input(slot, WorkerEvent::Warned { id, topic, text }))
     }
 
     pub(super) fn report_pace(&mut self, slot: Slot, id: AttemptId, pace: Pace) {
@@ -71,7 +114,7 @@ impl SlotSupervisors {
     }
 }
 
-fn values(member: u16, usage: Usage, gpus: &[Reading]) -> Vec<(String, f64)> {
+fn values(member: u16, usage: &Usage, gpus: &[Reading]) -> Vec<(String, f64)> {
     let prefix = match member {
         0 => SYSTEM_PREFIX.to_owned(),
         member => format!("{SYSTEM_PREFIX}member.{member}."),

@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_launch::files::remove;
+use bonfire_store::Lock;
 use serde::{Deserialize, Serialize};
 
 use crate::executor::checkpoint_files::{FILES_PART, PartReader};
@@ -117,8 +118,7 @@ impl Folder {
 
     /// Uses the working directory of another member instead.
     pub fn work_in(&mut self, trial_dir: &Path) -> io::Result<()> {
-        let lock = self.guest_lock.insert(File::open(guest_lock(trial_dir))?);
-        lock.lock_shared()?;
+        self.guest_lock = Some(Lock::SHARED.waiting().take(&guest_lock(trial_dir))?);
         self.work = work_folder(trial_dir);
         fs::remove_file(work_folder(&self.spool))?;
         symlink(&self.work, work_folder(&self.spool))

@@ -145,7 +145,11 @@ pub(super) fn start(
     let variables = &mut launch.variables.0;
     let sources = Sources::prepare(trial, program, sweep, &launch.folder, variables);
     launch.warn_of_overwritten();
-    let cores = Cores::claim(local.threads, trial.spec.resources.gpu > 0.0);
+    let cores = Cores::claim(
+        local.threads,
+        trial.spec.resources.gpu > 0.0,
+        &local.gpu_nodes,
+    );
     let (mut command, launcher) = match &image {
         Some(image) => launch.in_container(image, command, &cores)?,
         None => (launch.command(command), None),
@@ -189,6 +193,7 @@ impl<'a> Launch<'a> {
             failed(Failure::Unusable, text)
         })?;
         let named = variables.named(program);
+        variables.let_ranks_divide(program, local.threads);
         variables.0.extend(local.gpu_variables.iter().cloned());
         // A program may use its own MLflow server.
         if !variables.0.contains_key(MLFLOW_URI) {

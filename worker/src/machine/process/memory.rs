@@ -33,12 +33,15 @@ pub fn used_together(processes: &[u32], limit: u64) -> u64 {
     if sum <= limit {
         return sum;
     }
-    let shares = processes.iter().filter_map(|pid| {
-        let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
-        let bytes = |name| kib(&text, name).map(|kib| kib * 1_024);
-        Some(bytes("Pss_Anon")? + bytes("Pss_Shmem")?)
-    });
-    shares.sum()
+    processes.iter().filter_map(|pid| share(*pid)).sum()
+}
+
+/// Like [`used`], but a shared page is divided among its processes. The kernel visits all pages for that. `None` also before Linux 5.3,
+/// and for a process of another account.
+pub fn share(pid: u32) -> Option<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
+    let bytes = |name| kib(&text, name).map(|kib| kib * 1_024);
+    Some(bytes("Pss_Anon")? + bytes("Pss_Shmem")?)
 }
 
 /// Added to the score by which the kernel chooses a process to kill when memory runs out.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_domain::Digest;
+use bonfire_store::Lock;
 
 use crate::{Client, Location, documents};
 
@@ -48,11 +49,11 @@ impl Journals {
         }
         earlier.sort();
         let own = folder.join(name);
-        let lock = fs::OpenOptions::new().append(true).open(&own).ok();
+        let _lock = Lock::EXCLUSIVE.take(&own).ok();
         Journals {
             earlier,
             own,
-            _lock: lock.filter(|file| file.try_lock().is_ok()),
+            _lock,
         }
     }
 
@@ -83,8 +84,7 @@ impl Drop for Journals {
 
 /// Whether a running import has locked this journal.
 fn is_in_use(journal: &Path) -> bool {
-    let locked = fs::File::open(journal).map(|file| file.try_lock_shared());
-    matches!(locked, Ok(Err(fs::TryLockError::WouldBlock)))
+    Lock::SHARED.is_blocked(journal)
 }
 
 fn lasting_folder(client: &Client) -> Option<PathBuf> {

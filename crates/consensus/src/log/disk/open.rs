@@ -91,6 +91,7 @@ impl DiskLog {
             next_record,
             snapshot_index: newest.unwrap_or(0),
             is_broken: false,
+            before_write: Box::new(|| {}),
             files,
         };
         log.sync_dir()?;

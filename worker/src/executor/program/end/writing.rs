@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use crate::machine::written;
+
 /// Minimum time between two looks. With many files, the pause is `PAUSE_FACTOR` times as long as a look.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 4;
@@ -64,7 +66,7 @@ impl Writing {
                 .build()
         };
         let entries = self.folders.iter().flat_map(walk).flatten();
-        let sizes = entries.filter_map(|entry| Some(entry.metadata().ok()?.len()));
+        let sizes = entries.filter_map(|entry| written::bytes(entry.path()));
         sizes.sum()
     }
 }

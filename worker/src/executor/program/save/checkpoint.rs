@@ -151,8 +151,7 @@ fn part(
 ) -> Snapshot {
     Box::new(move |sink: &mut dyn Sink| {
         sink.begin(SavedPart::Files)?;
-        let mut archive = tar::Builder::new(SinkWriter(sink));
-        archive.follow_symlinks(true);
+        let mut archive = new_archive(SinkWriter(sink));
         fill(&mut archive)?;
         archive.finish()
     })
@@ -187,6 +186,15 @@ fn parts_beside(beside: &Path) -> io::Result<Vec<Snapshot>> {
         })
     };
     Ok(groups.into_iter().map(part_of).collect())
+}
+
+/// An archive that gets the bytes of its files, and of the files to which links lead.
+pub fn new_archive<W: io::Write>(to: W) -> tar::Builder<W> {
+    let mut archive = tar::Builder::new(to);
+    archive.follow_symlinks(true);
+    // Otherwise a file without blocks counts as one hole. Some file systems keep small files in the inode, or count blocks late.
+    archive.sparse(false);
+    archive
 }
 
 /// Adds a file or folder under its own name.

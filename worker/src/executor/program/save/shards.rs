@@ -20,7 +20,7 @@ use bonfire_launch::files::remove;
 
 use self::offer::{Agreed, Offer, agree};
 use self::waiting::{Key, Waiting};
-use super::checkpoint::{PendingCheckpoint, append};
+use super::checkpoint::{PendingCheckpoint, append, new_archive};
 use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{BESIDE, copy};
 use crate::executor::program::report::metrics::Shard;
@@ -348,7 +348,7 @@ fn pack(group: &Group, files: &LocalFiles) -> io::Result<File> {
     // The file exists until it is closed.
     fs::remove_file(&archive)?;
     if !is_first && files.is_complete {
-        let mut writer = tar::Builder::new(&file);
+        let mut writer = new_archive(&file);
         for entry in fs::read_dir(&files.folder)? {
             append(&mut writer, &entry?.path())?;
         }

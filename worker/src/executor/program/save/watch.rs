@@ -327,7 +327,7 @@ impl Watch {
 
     fn try_look(&mut self, is_running: bool) -> io::Result<Duration> {
         let since = Instant::now();
-        let mut listing = Listing::read(&self.work, &self.patterns)?;
+        let mut listing = Listing::read_beside(&self.work, &self.patterns, &self.writers)?;
         let pause = (since.elapsed() * PAUSE_FACTOR).clamp(LOOK_INTERVAL, LOOK_INTERVAL_MAX);
         if self.others.add_files(&mut listing)? {
             self.progress.discard_copy();
@@ -369,7 +369,7 @@ impl Watch {
         }
         let processes = processes(&self.spool, self.is_detached);
         let writers = listing.writers(&self.work, processes.clone());
-        if !writers.is_empty() || self.others.has_writers()? {
+        if listing.has_open_file || !writers.is_empty() || self.others.has_writers()? {
             self.writers.extend(writers);
             self.show_activity(self.progress.has_just_changed());
             return Ok(pause);

@@ -12,6 +12,7 @@ use std::time::SystemTime;
 use bonfire_domain::Digest;
 use bonfire_launch::files::remove;
 use bonfire_launch::variables::Variables;
+use bonfire_store::Lock;
 
 use crate::executor::program::folder::{copy_file, copy_with, link_file, unpack};
 use crate::machine::pod;
@@ -56,11 +57,15 @@ impl Environment {
         let key = Digest::of(inputs.as_bytes()).short();
         let folder = parent.join(&key);
         fs::create_dir_all(parent).map_err(|e| failed("make a folder for environments", &e))?;
-        let open = |extension: &str| File::create(parent.join(format!("{key}.{extension}")));
-        let lock = open("lock").and_then(|lock| lock.lock().map(|()| lock));
-        let _lock = lock.map_err(|e| failed("lock the environment", &e))?;
-        let used = open("used").and_then(|used| used.lock_shared().map(|()| used));
-        let _used = used.map_err(|e| failed("lock the environment", &e))?;
+        let take = |lock: Lock, extension: &str| {
+            let locked = lock
+                .creating()
+                .waiting()
+                .take(&folder.with_extension(extension));
+            locked.map_err(|e| failed("lock the environment", &e))
+        };
+        let _lock = take(Lock::EXCLUSIVE, "lock")?;
+        let _used = take(Lock::SHARED, "used")?;
         let environment = Environment { folder, _used };
         if environment.ready_file().exists() {
             // The time of this file shows when the environment was last used.
@@ -208,10 +213,9 @@ fn delete_oldest(parent: &Path) {
     folders.sort_by_key(last_use);
     let excess = folders.len().saturating_sub(ENVIRONMENTS_MAX - 1);
     for folder in &folders[..excess] {
-        let locks = ["lock", "used"].map(|end| File::create(folder.with_extension(end)));
-        let is_free =
-            |lock: &io::Result<File>| lock.as_ref().is_ok_and(|lock| lock.try_lock().is_ok());
-        if locks.iter().all(is_free) {
+        let locks = ["lock", "used"]
+            .map(|end| Lock::EXCLUSIVE.creating().take(&folder.with_extension(end)));
+        if locks.iter().all(Result::is_ok) {
             // Without `ready`, what is left is not used and only takes up space.
             let _ = fs::remove_file(folder.join("ready"));
             let _ = remove(folder);
@@ -236,8 +240,10 @@ mod tests {
             let last_use = SystemTime::UNIX_EPOCH + Duration::from_secs(age);
             ready.set_modified(last_use).unwrap();
         }
-        let used = File::create(parent.join("00.used")).unwrap();
-        used.lock_shared().unwrap();
+        let _used = Lock::SHARED
+            .creating()
+            .take(&parent.join("00.used"))
+            .unwrap();
         delete_oldest(parent);
         let is_kept = |name: &str| parent.join(name).join("ready").exists();
         assert!(is_kept("00"), "deleted while it was in use");

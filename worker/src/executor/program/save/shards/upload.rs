@@ -15,7 +15,7 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_launch::files::blob_of;
 use serde::{Deserialize, Serialize};
 
-use super::super::checkpoint::append;
+use super::super::checkpoint::{append, new_archive};
 use super::waiting::Waiting;
 use super::{LocalFiles, different_files, group_error};
 use crate::executor::blob_client::ChunkUpload;
@@ -222,7 +222,7 @@ impl Upload<'_> {
     fn archive(&mut self, folder: &Path) -> io::Result<Vec<BlobRef>> {
         let is_last = self.is_last;
         self.is_closed = false;
-        let mut archive = tar::Builder::new(&mut *self);
+        let mut archive = new_archive(&mut *self);
         for entry in fs::read_dir(folder)? {
             let path = entry?.path();
             if !path.ends_with(BESIDE) {

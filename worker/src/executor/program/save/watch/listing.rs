@@ -10,6 +10,9 @@ use std::time::Duration;
 use bonfire_domain::glob;
 use serde::{Deserialize, Serialize};
 
+use crate::machine;
+use crate::machine::written::{self, FileId};
+
 /// Maximum number of files that match.
 const FILES_MAX: usize = 10_000;
 
@@ -39,9 +42,26 @@ pub(super) struct Listing {
     /// Whether one of the other patterns matches nothing.
     #[serde(default)]
     pub lacks_further: bool,
+    /// Whether a file was still being written, and so has preliminary times.
+    #[serde(skip)]
+    pub has_open_file: bool,
 }
 
 impl Stamp {
+    /// For a file on NFS that is being written.
+    fn preliminary(path: &Path) -> Option<Stamp> {
+        let file = written::cached(path)?;
+        let [modified, changed] = [file.stx_mtime, file.stx_ctime]
+            .map(|time| Duration::new(time.tv_sec.max(0) as u64, time.tv_nsec));
+        Some(Stamp {
+            inode: file.stx_ino,
+            bytes: file.stx_size,
+            modified,
+            changed,
+            age: Duration::ZERO,
+        })
+    }
+
     pub fn of(file: &Metadata) -> Stamp {
         let time = |seconds: i64, nanoseconds: i64| {
             Duration::new(seconds.max(0) as u64, nanoseconds as u32)
@@ -63,6 +83,19 @@ impl Listing {
     /// # Errors
     /// Too many files match.
     pub fn read(work: &Path, patterns: &[String]) -> io::Result<Listing> {
+        Listing::read_beside(work, patterns, &BTreeSet::new())
+    }
+
+    /// Like [`Listing::read`], but does not slow down these processes while they write.
+    pub fn read_beside(
+        work: &Path,
+        patterns: &[String],
+        writers: &BTreeSet<u32>,
+    ) -> io::Result<Listing> {
+        let writers = writers
+            .iter()
+            .filter(|_| machine::is_on(work, &[machine::NFS]));
+        let open: BTreeSet<FileId> = writers.flat_map(|pid| written::by_process(*pid)).collect();
         let mut listing = Listing::default();
         // The program may save meanwhile. With the checkpoints last, a file such as `latest` is never listed without the one that it names.
         for (i, pattern) in patterns.iter().enumerate().rev() {
@@ -73,7 +106,7 @@ impl Listing {
             let mut found = BTreeSet::new();
             find(work, PathBuf::new(), &parts, &mut found);
             for path in &found {
-                add_files(work, path, &mut listing.files)?;
+                add_files(work, path, &open, &mut listing)?;
             }
             if i == 0 {
                 listing.checkpoints = found;
@@ -136,22 +169,12 @@ impl Listing {
 
     /// Those of these processes that have one of the files open for writing.
     pub fn writers(&self, work: &Path, processes: Vec<u32>) -> Vec<u32> {
-        let id = |path: PathBuf| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-        let files: BTreeSet<_> = self
+        let files: BTreeSet<FileId> = self
             .files
             .keys()
-            .filter_map(|path| id(work.join(path)))
+            .filter_map(|path| written::id(&work.join(path)))
             .collect();
-        let writes = |pid: &u32| {
-            let open = fs::read_dir(format!("/proc/{pid}/fd"))
-                .into_iter()
-                .flatten()
-                .flatten();
-            // The mode of such a link is that in which its file was opened.
-            let mut written =
-                open.filter(|link| link.metadata().is_ok_and(|link| link.mode() & 0o200 != 0));
-            written.any(|link| id(link.path()).is_some_and(|id| files.contains(&id)))
-        };
+        let writes = |pid: &u32| !written::by_process(*pid).is_disjoint(&files);
         processes.into_iter().filter(writes).collect()
     }
 }
@@ -159,7 +182,7 @@ impl Listing {
 /// Adds the paths below `path` that match the rest of a pattern.
 fn find(work: &Path, path: PathBuf, parts: &[&str], found: &mut BTreeSet<PathBuf>) {
     let Some((part, rest)) = parts.split_first() else {
-        if work.join(&path).exists() {
+        if written::id(&work.join(&path)).is_some() {
             found.insert(path);
         }
         return;
@@ -192,20 +215,41 @@ fn find(work: &Path, path: PathBuf, parts: &[&str], found: &mut BTreeSet<PathBuf
 }
 
 /// Adds a file, or the files in a folder. Links are followed. What is deleted meanwhile is left out.
-fn add_files(root: &Path, path: &Path, files: &mut Files) -> io::Result<()> {
-    let mut walk = ignore::WalkBuilder::new(root.join(path));
-    for entry in walk
-        .standard_filters(false)
-        .follow_links(true)
-        .build()
-        .flatten()
-    {
-        if let Some(file) = fs::metadata(entry.path()).ok().filter(Metadata::is_file)
-            && let Ok(path) = entry.path().strip_prefix(root)
-        {
-            files.insert(path.to_owned(), Stamp::of(&file));
+///
+/// - `open`: the files that must get no plain `stat`.
+fn add_files(
+    root: &Path,
+    path: &Path,
+    open: &BTreeSet<FileId>,
+    listing: &mut Listing,
+) -> io::Result<()> {
+    let is_open =
+        |path: &Path| !open.is_empty() && written::id(path).is_some_and(|id| open.contains(&id));
+    let top = root.join(path);
+    // A walk begins with a plain `stat`.
+    let walk = (!is_open(&top)).then(|| {
+        ignore::WalkBuilder::new(&top)
+            .standard_filters(false)
+            .follow_links(true)
+            .build()
+    });
+    let alone = walk.is_none().then_some(top);
+    let entries = walk.into_iter().flatten().flatten();
+    for path in entries.map(ignore::DirEntry::into_path).chain(alone) {
+        let stamp = if is_open(&path) {
+            listing.has_open_file = true;
+            Stamp::preliminary(&path)
+        } else {
+            fs::metadata(&path)
+                .ok()
+                .filter(Metadata::is_file)
+                .as_ref()
+                .map(Stamp::of)
+        };
+        if let (Some(stamp), Ok(path)) = (stamp, path.strip_prefix(root)) {
+            listing.files.insert(path.to_owned(), stamp);
         }
-        if files.len() > FILES_MAX {
+        if listing.files.len() > FILES_MAX {
             return Err(io::Error::other(format!(
                 "more than {FILES_MAX} files match"
             )));

@@ -65,6 +65,8 @@ pub fn serve(
         processes: Box::new(move || processes(&spool, is_detached)),
         listed: Files::new(),
         noted: BTreeSet::new(),
+        writers: BTreeSet::new(),
+        has_listed_open_file: false,
     };
     Ok(member.serve())
 }
@@ -82,6 +84,9 @@ struct Member {
     listed: Files,
     /// The checkpoints whose names are noted.
     noted: BTreeSet<PathBuf>,
+    /// The processes that were last seen writing.
+    writers: BTreeSet<u32>,
+    has_listed_open_file: bool,
 }
 
 impl Member {
@@ -116,7 +121,8 @@ impl Member {
         let Some(restored) = &self.restored else {
             return Ok(None);
         };
-        let mut listing = Listing::read(&self.work, &self.patterns)?;
+        let mut listing = Listing::read_beside(&self.work, &self.patterns, &self.writers)?;
+        self.has_listed_open_file = listing.has_open_file;
         let files = &mut listing.files;
         files.retain(|path, stamp| restored.get(path) != Some(&*stamp));
         // A restored file that is written in place was not created for its save. The first member cannot tell, as its own has another inode.
@@ -152,9 +158,10 @@ impl Member {
         }
     }
 
-    fn has_writers(&self) -> io::Result<bool> {
-        let listing = Listing::read(&self.work, &self.patterns)?;
-        Ok(!listing.writers(&self.work, (self.processes)()).is_empty())
+    fn has_writers(&mut self) -> io::Result<bool> {
+        let listing = Listing::read_beside(&self.work, &self.patterns, &self.writers)?;
+        self.writers = BTreeSet::from_iter(listing.writers(&self.work, (self.processes)()));
+        Ok(self.has_listed_open_file || !self.writers.is_empty())
     }
 }
 
@@ -366,6 +373,8 @@ mod tests {
             processes: Box::new(Vec::new),
             listed: Files::new(),
             noted: BTreeSet::new(),
+            writers: BTreeSet::new(),
+            has_listed_open_file: false,
         };
         // The clock of file systems ticks every few milliseconds.
         std::thread::sleep(Duration::from_millis(20));

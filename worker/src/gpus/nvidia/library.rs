@@ -1,0 +1,85 @@
+//! Loads NVIDIA's management library once, since some versions leave a file open each time they are loaded.
+//!
+//! Two things need more than one lasting session of the library. A GPU cannot be reset during a session, so sessions are short while a
+//! GPU is broken. And a loaded library goes on working after an update of the driver with which no new process can start, so the library
+//! is loaded again when its file is replaced, and after a failure.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nvml_wrapper::Nvml;
+use nvml_wrapper::error::NvmlError;
+
+const FILE: &str = "libnvidia-ml.so.1";
+
+/// A driver may hang while this is locked. So only the threads that ask the driver lock it.
+static LIBRARY: Mutex<Library> = Mutex::new(Library {
+    session: None,
+    loaded: None,
+    broken: BTreeSet::new(),
+});
+static MUST_RELOAD: AtomicBool = AtomicBool::new(false);
+
+struct Library {
+    session: Option<Arc<Nvml>>,
+    /// Keeps the library loaded between sessions.
+    loaded: Option<libloading::Library>,
+    /// The names of the GPUs whose last reading has failed.
+    broken: BTreeSet<String>,
+}
+
+/// The next question loads the library anew. Never blocks.
+pub fn reload() {
+    MUST_RELOAD.store(true, Ordering::Release);
+}
+
+/// Notices an update of the driver.
+pub(super) fn reload_if_replaced() {
+    let mapped = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
+    let is_replaced = |line: &str| line.contains("/libnvidia-ml.so") && line.ends_with("(deleted)");
+    if mapped.lines().any(is_replaced) {
+        reload();
+    }
+}
+
+/// `None` if this machine has no library that can tell anything.
+#[allow(unsafe_code)]
+pub(super) fn open() -> Result<Option<Arc<Nvml>>, String> {
+    let mut library = lock();
+    if MUST_RELOAD.swap(false, Ordering::AcqRel) {
+        (library.session, library.loaded) = (None, None);
+    }
+    if library.session.is_some() {
+        return Ok(library.session.clone());
+    }
+    match Nvml::init().inspect_err(|_| library.loaded = None) {
+        Ok(nvml) => {
+            // SAFETY: the library is already loaded, so none of its code runs.
+            library.loaded = unsafe { libloading::Library::new(FILE) }.ok();
+            Ok(Some(Arc::new(nvml)))
+        }
+        Err(
+            NvmlError::LibloadingError(_)
+            | NvmlError::FailedToLoadSymbol(_)
+            | NvmlError::NotSupported,
+        ) => Ok(None),
+        Err(error) => Err(super::not_started(&error)),
+    }
+}
+
+/// Keeps the session in which a GPU was read for further questions, unless any GPU is broken.
+pub(super) fn keep(session: Arc<Nvml>, device: &str, is_broken: bool) {
+    let mut library = lock();
+    match is_broken {
+        true => library.broken.insert(device.to_owned()),
+        false => library.broken.remove(device),
+    };
+    // Without `loaded`, a start has failed since this session began.
+    let may_keep = library.broken.is_empty() && library.loaded.is_some();
+    library.session = may_keep.then_some(session);
+}
+
+fn lock() -> MutexGuard<'static, Library> {
+    LIBRARY.lock().unwrap_or_else(PoisonError::into_inner)
+}
