@@ -179,6 +179,7 @@ impl Rig {
                 SlotEvent::Died(end) => (events.died, events.end) = (true, Some(end)),
                 SlotEvent::Log(line) => eprintln!("executor: {}", line.text),
                 SlotEvent::Usage(_) => {}
+                SlotEvent::Dormant => panic!("the first slot always has a process"),
             }
         }
         events
