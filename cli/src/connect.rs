@@ -19,6 +19,7 @@ use bonfire_client::{
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::Token;
 use bonfire_proto::client::{self, Fleet};
+use bonfire_store::ownership::marked_machine;
 use tokio::runtime::Handle;
 
 use crate::args::{DATA, Global};
@@ -281,14 +282,17 @@ async fn connect_or_start(data: &Path, only_reads: bool) -> Result<(Fleet, Local
                 let fleet = Fleet::at(&local.address(), local.token())?;
                 return Ok((fleet, Local(Some(local))));
             }
-            Ok(None) => "end that process, or wait for its end",
+            Ok(None) => {
+                "wait for the end of that process, or end it; if it is suspended, continue it with fg"
+            }
             Err(_) if lacks_leader => START_MORE,
             Err(failure) => return Err(failure),
         };
         if !is_patient {
             local::check_not_elsewhere(data)?;
+            let place = marked_machine(data).map_or_else(String::new, |host| format!(" on {host}"));
             let text = format!(
-                "{} is in use by a coordinator that does not answer",
+                "{} is in use by a coordinator{place} that does not answer",
                 data.display()
             );
             return Err(Error::unreachable(text).hint(hint));

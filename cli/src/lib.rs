@@ -33,6 +33,8 @@ use output::errors::{Exit, Outcome};
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 /// Workers and commands mostly wait, so they need no thread for each core of a large machine.
 const ASYNC_THREADS_MAX: usize = 8;
+/// Threads for blocking calls take turns. With tokio's 10 seconds, the checks of an idle worker would keep dozens of them alive.
+const THREAD_IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// Runs the command line.
 pub fn main() -> ExitCode {
@@ -95,7 +97,7 @@ fn run_command(cli: &Cli) -> Outcome {
     {
         builder.worker_threads(ASYNC_THREADS_MAX);
     }
-    let runtime = builder.enable_all().build();
+    let runtime = builder.thread_keep_alive(THREAD_IDLE_MAX).enable_all().build();
     let runtime = runtime.map_err(|e| Error::failed(format!("cannot start: {e}")))?;
     let outcome = runtime.block_on(dispatch(cli));
     runtime.shutdown_timeout(SHUTDOWN_MAX);

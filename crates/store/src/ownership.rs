@@ -21,11 +21,13 @@ pub const LOCK_FILE: &str = "lock";
 const MARK_FILE: &str = "owner";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const TAKEN_OVER: &str =
+    "was taken over by another machine while this process stood still; start the command again";
 
 /// The folder is free again when this value is dropped.
 #[derive(Debug)]
 pub struct Ownership {
-    lock: File,
+    lock: Arc<File>,
     renewer: Arc<Mutex<Renewer>>,
 }
 
@@ -36,26 +38,27 @@ struct Renewer {
     renewals: u64,
     /// When the last successful renewal began. Unlike an `Instant`, this clock also runs while the machine sleeps.
     renewed: Option<SystemTime>,
-    is_released: bool,
+    /// `None` after the folder is released.
+    lock: Option<Arc<File>>,
 }
 
 impl Ownership {
     /// Blocks for up to half a minute if an owner on another machine has just crashed.
     ///
     /// If this process later stands still for so long that another machine takes the folder over, **this process exits** when it wakes
-    /// up. An orderly end would write into the files of the new owner.
+    /// up. An orderly end would write into the files of the new owner. The process also exits if the folder is moved.
     ///
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] if the folder has an owner. Other errors: the folder cannot be locked.
     pub fn take(folder: &Path) -> io::Result<Ownership> {
         let lock = Lock::EXCLUSIVE.creating().take(&folder.join(LOCK_FILE))?;
-        let file = lock.metadata()?;
+        let (file, lock) = (lock.metadata()?, Arc::new(lock));
         let mut renewer = Renewer {
             folder: std::path::absolute(folder)?,
             mark: Mark::of_this_process((file.dev(), file.ino())),
             renewals: 0,
             renewed: None,
-            is_released: false,
+            lock: Some(Arc::clone(&lock)),
         };
         if !renewer.claim()? {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -98,7 +101,7 @@ impl Ownership {
 impl Drop for Ownership {
     fn drop(&mut self) {
         let mut renewer = enter(&self.renewer);
-        renewer.is_released = true;
+        renewer.lock = None;
         if renewer.has_mark() {
             // A mark that stays becomes stale.
             let _ = fs::remove_file(renewer.path());
@@ -198,26 +201,32 @@ impl Renewer {
 
     /// After an error, the next renewal tries again.
     fn renew(&mut self) {
-        // If the folder was moved or deleted, its path may lead to the folder of somebody else.
+        let Some(own) = &self.lock else {
+            return;
+        };
         let lock = fs::metadata(self.folder.join(LOCK_FILE));
-        if self.is_released || !lock.is_ok_and(|file| (file.dev(), file.ino()) == self.mark.lock) {
+        // All paths of this process now lead nowhere, so it would miss what its trials report and save.
+        let is_missing = lock
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        if is_missing && own.metadata().is_ok_and(|file| file.nlink() > 0) {
+            self.exit("was moved while it was in use; start the command again at the new place");
+        }
+        // If the folder was deleted, its path may lead to the folder of somebody else.
+        if !lock.is_ok_and(|file| (file.dev(), file.ino()) == self.mark.lock) {
             return;
         }
         match fs::read(self.path()).map(|text| Mark::parse(&text)) {
-            Ok(Some(found)) if found != self.mark => self.exit(),
+            Ok(Some(found)) if found != self.mark => self.exit(TAKEN_OVER),
             Ok(_) => drop(self.overwrite()),
             // The new owner has already left again.
-            Err(error) if is_gone(&error) && self.is_overdue() => self.exit(),
+            Err(error) if is_gone(&error) && self.is_overdue() => self.exit(TAKEN_OVER),
             Err(_) => drop(self.create()),
         }
     }
 
-    fn exit(&self) -> ! {
-        let _ = writeln!(
-            io::stderr(),
-            "error: another machine has taken over {} while this process was stopped or could not reach the folder; start the command again",
-            self.folder.display()
-        );
+    fn exit(&self, reason: &str) -> ! {
+        let _ = writeln!(io::stderr(), "error: {} {reason}", self.folder.display());
         std::process::exit(1)
     }
 }

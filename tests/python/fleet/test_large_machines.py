@@ -54,7 +54,8 @@ def read(path):
 
 
 def test_idle_slots_cost_nothing_and_busy_ones_exceed_the_limit_of_open_files(lab):
-    lab.start("m", 0, slots=256, before="ulimit -S -n 100", HF_HUB_OFFLINE="1", BONFIRE_PASS_ENV="SITE", SITE="a")
+    settings = {"HF_HUB_OFFLINE": "1", "SITE": "a"}
+    lab.start("m", 0, slots=256, before="ulimit -S -n 100", BONFIRE_PASS_ENV="SITE", HF_HOME="./hf", **settings)
     worker = lab.processes["m"]
     wait_until(lambda: footprint(worker)[0] >= 4)
     assert footprint(worker)[0] == 4 and footprint(worker)[1] < 60
@@ -65,7 +66,7 @@ def test_idle_slots_cost_nothing_and_busy_ones_exceed_the_limit_of_open_files(la
     assert set((lab.folder / "many.limits").read_text().split()) == {"100"}
     lab.submit("one", resources={})
     lab.complete("one")
-    assert {"HF_HUB_OFFLINE": "1", "SITE": "a"}.items() <= lab.variables("one").items()
+    assert {**settings, "HF_HOME": str(Path.cwd() / "hf")}.items() <= lab.variables("one").items()
     wait_until(lambda: footprint(worker)[0] == 4)
 
 

@@ -71,7 +71,7 @@ def test_a_granted_lock_does_not_open_the_folder_of_a_running_process(start, run
 def test_the_mark_of_another_machine_holds_as_long_as_it_is_renewed(start, running):
     owner, renewals = running.processes["coordinator"], count()
     wait_until(lambda: write_foreign_mark(running.data) or owner.poll() is not None)
-    assert owner.returncode == 1 and "another machine has taken over" in running.logs()
+    assert owner.returncode == 1 and "taken over by another machine" in running.logs()
     for command in ["sweep list", "coordinator backup backup", "up --port 0"]:
         process = start(command)
         wait_until(lambda p=process: write_foreign_mark(running.data, next(renewals)) or p.poll() is not None)
@@ -79,3 +79,14 @@ def test_the_mark_of_another_machine_holds_as_long_as_it_is_renewed(start, runni
     assert (running.data / "address").read_text().strip() == running.address
     finish(start("sweep list"))
     assert not (running.data / "owner").exists()
+
+
+def test_a_folder_that_is_moved_completes_no_trial_with_an_old_value(start, tmp_path):
+    move = f"[ -e {tmp_path}/moved ] || mv {tmp_path}/bonfire-data {tmp_path}/moved"
+    spec = {"kind": "sweep", "version": 1, "name": "job", "files": ["job.yaml"], "metrics": {"loss": r"loss (\d)"}}
+    spec |= {"command": ["sh", "-c", f"echo loss 2; sleep 1; {move}; echo loss 1"]}
+    spec |= {"search": {"objective": {"metric": "loss", "goal": "minimize"}}}
+    (tmp_path / "job.yaml").write_text(json.dumps(spec))
+    assert "was moved" in finish(start("run job.yaml"), 1)
+    finish(start("sweep resume last --data moved"))
+    assert json.loads(finish(start("trial show last/0 --data moved -o json")))["value"] == 1

@@ -24,6 +24,10 @@ const OF_NETWORK: [&str; 4] = ["NCCL_", "FI_", "UCX_", "GLOO_SOCKET_IFNAME"];
 const OF_MACHINE: &[&str] = &[
     "PATH", "HOME", "SHELL", "LANG", "TMPDIR", "LD_LIBRARY_PATH", "PYTHONPATH", "VIRTUAL_ENV", "CONDA_PREFIX", "REQUESTS_CA_BUNDLE",
     "CURL_CA_BUNDLE", "HF_ENDPOINT",
+];
+/// Further such variables, each with one folder.
+#[rustfmt::skip]
+const CACHES: &[&str] = &[
     "HF_HOME", "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "HF_DATASETS_CACHE", "HF_ASSETS_CACHE", "HF_MODULES_CACHE", "HF_XET_CACHE",
     "TRANSFORMERS_CACHE", "SENTENCE_TRANSFORMERS_HOME", "TORCH_HOME", "TORCH_EXTENSIONS_DIR", "TORCHINDUCTOR_CACHE_DIR",
     "TRITON_CACHE_DIR", "TRITON_HOME", "JAX_COMPILATION_CACHE_DIR", "KERAS_HOME", "TFDS_DATA_DIR", "NLTK_DATA", "TIKTOKEN_CACHE_DIR",
@@ -62,6 +66,7 @@ pub(super) fn inherited(
         let is_named =
             more.split([',', ' ', ':']).any(|named| named == name) && !name.starts_with("BONFIRE_");
         let is_of_machine = OF_MACHINE.contains(&name)
+            || CACHES.contains(&name)
             || OF_MODULES.contains(&name)
             || has_prefix(name, PREFIXES_OF_MACHINE);
         let is_portable = SETTINGS.contains(&name)
@@ -72,6 +77,16 @@ pub(super) fn inherited(
             false => is_portable || is_named || is_of_machine,
         }
     });
+    for (name, value) in &mut variables {
+        // A program has another working directory. Libraries expand `~` and `$HOME` themselves, and some take URLs.
+        let is_relative = !value.starts_with(['/', '~', '$']) && !value.contains("://");
+        if CACHES.contains(&name.as_str())
+            && is_relative
+            && let Ok(path) = std::path::absolute(&*value)
+        {
+            *value = path.display().to_string();
+        }
+    }
     variables
 }
 

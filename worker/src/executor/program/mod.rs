@@ -62,6 +62,14 @@ pub(super) fn run(
     Preloader::select(preloader, trial, program, local);
     let run = Run::start(trial, program, sweep, local, preloader.as_mut());
     let end = run.map_or_else(|end| end, Run::wait);
+    let end = match end {
+        // The last values and checkpoints were not seen.
+        AttemptEnd::Reached if !local.trial_dir.exists() => failed(
+            Failure::Io,
+            "the trial's folder was moved or deleted while the program ran",
+        ),
+        end => end,
+    };
     kill_descendants();
     let _ = set_pdeathsig(Signal::SIGKILL);
     // Further lines repeat those that are already in the log.
