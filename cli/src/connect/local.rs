@@ -1,5 +1,7 @@
 //! A fleet in this process: a coordinator, and workers whose executors are child processes.
 
+mod sweep_lock;
+
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -19,6 +21,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::args::LocalArgs;
 use crate::output::{note, warn};
+
+pub use self::sweep_lock::{SweepLock, is_sweep_locked};
 
 /// How long workers go on without progress in saving and reporting when a local fleet ends.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
@@ -44,10 +48,6 @@ const WILL_RESTART: &str = "kept-up";
 /// File in a data directory that a command such as `run` locks as long as it has workers. The coordinator may be in another process, such
 /// as that of `serve`.
 const LOCAL_WORKERS: &str = "own-workers";
-
-/// Folder in a data directory with a file for each sweep that a command such as `run` runs. The command keeps the file locked, so that
-/// other commands do not pause the sweep when they start workers.
-const SWEEP_LOCKS: &str = "sweep-locks";
 
 /// Maximum time for deleting unused blobs before a local fleet ends.
 const DELETIONS_MAX: Duration = Duration::from_secs(5);
@@ -82,19 +82,10 @@ impl Owner {
     }
 }
 
-/// Whether a process has locked a file. `None`: there is no such file.
-fn is_locked(path: &Path) -> Option<bool> {
-    path.exists().then(|| Lock::EXCLUSIVE.is_blocked(path))
-}
-
 /// Whether a command such as `run` has workers in a data directory. `None`: no command has had any since a fleet last used the directory.
 fn has_local_workers(data: &Path) -> Option<bool> {
-    is_locked(&data.join(LOCAL_WORKERS))
-}
-
-/// Whether a command such as `run` currently runs a sweep.
-pub fn is_sweep_locked(data: &Path, sweep: &str) -> bool {
-    is_locked(&data.join(SWEEP_LOCKS).join(sweep)) == Some(true)
+    let path = data.join(LOCAL_WORKERS);
+    path.exists().then(|| Lock::EXCLUSIVE.is_blocked(&path))
 }
 
 /// Whether a data directory belongs to a fleet, or a command has workers there.
@@ -296,35 +287,6 @@ impl LocalCoordinator {
     }
 }
 
-/// Shows other commands that this one runs a sweep.
-pub struct SweepLock {
-    file: Option<File>,
-    path: PathBuf,
-}
-
-impl SweepLock {
-    /// `None` if the file cannot be written.
-    pub fn new(data: &Path, sweep: &str) -> Option<SweepLock> {
-        let folder = data.join(SWEEP_LOCKS);
-        std::fs::create_dir_all(&folder).ok()?;
-        let path = folder.join(sweep);
-        // Several commands may run the same sweep.
-        let file = Some(Lock::SHARED.creating().waiting().take(&path).ok()?);
-        Some(SweepLock { file, path })
-    }
-}
-
-impl Drop for SweepLock {
-    fn drop(&mut self) {
-        // Closing is not enough while a child process that is just starting has the file, too.
-        let _ = self.file.take().map(|file| file.unlock());
-        // Fails if another command still runs the sweep.
-        if let Ok(_lock) = Lock::EXCLUSIVE.take(&self.path) {
-            let _ = std::fs::remove_file(&self.path);
-        }
-    }
-}
-
 /// Workers in this process.
 pub struct Workers {
     /// The coordinator's data directory, which also has the data of the workers.
@@ -484,20 +446,6 @@ mod tests {
         assert_eq!(has_local_workers(data), Some(false));
         std::fs::write(data.join(WILL_RESTART), "").unwrap();
         assert!(has_workers(data));
-    }
-
-    #[test]
-    fn a_sweep_is_locked_until_the_last_command_that_runs_it_ends() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path();
-        let [first, second] = [(); 2].map(|()| SweepLock::new(data, "a-1").unwrap());
-        drop(first);
-        assert!(is_sweep_locked(data, "a-1") && !is_sweep_locked(data, "a-2"));
-        drop(second);
-        let file = data.join(SWEEP_LOCKS).join("a-1");
-        assert!(!is_sweep_locked(data, "a-1") && !file.exists());
-        std::fs::write(file, "").unwrap(); // a killed command leaves it behind
-        assert!(!is_sweep_locked(data, "a-1"));
     }
 
     #[test]
