@@ -97,7 +97,10 @@ fn run_command(cli: &Cli) -> Outcome {
     {
         builder.worker_threads(ASYNC_THREADS_MAX);
     }
-    let runtime = builder.thread_keep_alive(THREAD_IDLE_MAX).enable_all().build();
+    let runtime = builder
+        .thread_keep_alive(THREAD_IDLE_MAX)
+        .enable_all()
+        .build();
     let runtime = runtime.map_err(|e| Error::failed(format!("cannot start: {e}")))?;
     let outcome = runtime.block_on(dispatch(cli));
     runtime.shutdown_timeout(SHUTDOWN_MAX);
