@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// In the failure of a program, separates its error from the log lines before it.
 pub const EARLIER_LINES: &str = "(before that: ";
+/// In the failure of a script that may have been unable to load its checkpoint. Workers send this text, so it never changes.
+pub const BEFORE_TRAINING: &str = "before it trained on from its checkpoint: ";
 
 /// Describes [`AttemptEnd::Yielded`] if the fleet has no checkpoint of that attempt.
 pub const SAVED_NOTHING: &str = "yielded its slot and saved nothing new";

@@ -55,7 +55,7 @@ impl Cluster {
                 current: trial.attempt,
             });
         }
-        let from_step = trial.last_checkpoint().map_or(0, |c| c.step);
+        let from_step = trial.start_checkpoint().map_or(0, |c| c.step);
         // An attempt that continues from a checkpoint of another numerics class is not bit-exact any more.
         let writer = trial.last_checkpoint().map(|c| c.attempt);
         if let Some(record) = writer.and_then(|w| {
@@ -184,6 +184,7 @@ impl Cluster {
                     TrialState::Failed
                 } else {
                     trial.reason = Some(end.to_string().into());
+                    let is_excused = is_excused || trial.is_testing_newest();
                     let no_retry_left = if failure.fault().blame == Blame::Infra || is_excused {
                         trial.lost += 1;
                         trial.lost > retry.lost

@@ -19,6 +19,7 @@ mod edit;
 mod eviction;
 mod extend;
 mod external;
+mod fallback;
 mod findings;
 mod fleet;
 mod fork;

@@ -216,8 +216,10 @@ impl Cluster {
         if !trial.is_current(attempt) {
             return Ok(());
         }
+        let replaces_newest = trial.skips_newest();
+        let remaining = trial.checkpoints.len() - usize::from(replaces_newest);
         let is_same = |known: &Checkpoint| known.step == checkpoint.step;
-        if let Some(at) = trial.checkpoints.iter().position(is_same) {
+        if let Some(at) = trial.checkpoints[..remaining].iter().position(is_same) {
             // Programs may save before they report the value. The worker then publishes the checkpoint again.
             if let Ok(trial) = self.sweep_mut(id.sweep).and_then(|s| s.live_mut(id.number)) {
                 let known = &mut trial.checkpoints[at];
@@ -231,9 +233,11 @@ impl Cluster {
         }
         self.library.blobs.add_references(&digests);
         if let Ok(trial) = self.sweep_mut(id.sweep).and_then(|s| s.live_mut(id.number)) {
+            let unloadable = trial.checkpoints.pop_if(|_| replaces_newest);
             trial.checkpoints.push(checkpoint);
             trial.checkpoints.sort_by_key(|c| c.step);
             trial.faults = 0;
+            self.release_checkpoints(unloadable.as_slice());
         }
         self.retain_checkpoints(id);
         Ok(())
@@ -250,12 +254,21 @@ impl Cluster {
         let best_step = sweep
             .best_checkpoint(id.number)
             .filter(|_| keep.keep_best > 0);
+        let is_watched = sweep
+            .spec
+            .program
+            .iter()
+            .any(|program| !program.checkpoint_files.is_empty());
         let Ok(trial) = sweep.live_mut(id.number) else {
             return;
         };
         let mut pinned: Vec<u64> = fork_step.into_iter().chain(best_step).collect();
         if !trial.state.is_terminal() {
             pinned.extend(trial.checkpoints.last().map(|c| c.step));
+        }
+        // Nobody has vouched for a script's own files, so `fallback.rs` may need the checkpoint before the newest.
+        if is_watched && trial.state == super::TrialState::Running {
+            pinned.extend(trial.checkpoints.iter().rev().nth(1).map(|c| c.step));
         }
         let checkpoints = trial.checkpoints.iter().map(|c| (c.step, c.value));
         let checkpoints: Vec<(u64, Option<f64>)> = checkpoints.collect();

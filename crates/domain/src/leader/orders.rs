@@ -31,7 +31,7 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         },
         parameters: trial.parameters.clone(),
         target_epoch: trial.target_epoch,
-        from: trial.last_checkpoint().cloned(),
+        from: trial.start_checkpoint().cloned(),
         dataset: sweep.dataset,
         members: members(cluster, sweep, id),
         large_files_from: sweep.large_files_from(trial),
