@@ -23,6 +23,15 @@ def write_spec(folder, **settings):
     (folder / "tune.yaml").write_text(json.dumps({"kind": "sweep", "version": 1, "name": "test", **settings}))
 
 
+def write_optimizer(folder):
+    """Stands in for PyTorch's global step hook, since importing PyTorch takes seconds."""
+    (folder / "torch/optim").mkdir(parents=True)
+    (folder / "torch/__init__.py").touch()
+    (folder / "torch/optim/optimizer.py").write_text(
+        "hooks = []\nregister_optimizer_step_pre_hook = hooks.append\ndef step(): [hook(step) for hook in hooks]\n"
+    )
+
+
 def check_pause_and_kill(folder, script, argument, files):
     """The better of two trials is paused after two epochs, and killed while it saves the fourth. Gives its name."""
     bonfire = commands_in(folder)
@@ -30,8 +39,7 @@ def check_pause_and_kill(folder, script, argument, files):
         folder,
         files=[str(script)],
         command=["python3", script.name, argument, "--{*}", "--epochs={epochs}", ["--resume", "{resume}"]],
-        # On a busy machine, a checkpoint of a shorter epoch can be replaced before it is copied.
-        env={"MARK": str(folder / "killed"), "EPOCH_SECONDS": "2"},
+        env={"MARK": str(folder / "killed"), "EPOCH_SECONDS": "1"},
         metrics={"epoch": r"^epoch (\d+)", "loss": r" loss (\S+)"},
         checkpoint={"files": files},
         search={

@@ -21,6 +21,21 @@ def after_import(name: str, adapter: Callable[[Any], None]) -> None:
         _adapt(name, sys.modules[name])
 
 
+def around(module: str, name: str, wrapper: Callable[..., Any]) -> None:
+    """Lets `wrapper` get a function of a module, and the arguments of each call."""
+
+    def adapt(owner: Any) -> None:
+        from functools import wraps
+
+        *classes, last = name.split(".")
+        for part in classes:
+            owner = getattr(owner, part)
+        function = getattr(owner, last)
+        setattr(owner, last, wraps(function)(lambda *arguments, **options: wrapper(function, *arguments, **options)))
+
+    after_import(module, adapt)
+
+
 def _adapt(name: str, module: object) -> None:
     for adapter in _adapters.pop(name, []):
         try:

@@ -1,16 +1,17 @@
-"""Lets Lightning find its earlier checkpoints when a trial continues.
+"""Adapts the absolute paths in a checkpoint, since a trial has another working directory on another worker.
 
-ModelCheckpoint stores absolute paths, and a trial has another working directory on another worker. It
-would forget its best score, and `ckpt_path="best"` would load a worse model or none.
+A script would otherwise write to its old folder. Lightning's ModelCheckpoint would forget its best score, and
+`ckpt_path="best"` would load a worse model or none.
 """
 
 from __future__ import annotations
 
 import os
 import sys
-from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
+
+from bonfire_imports import after_import, around
 
 _MODULES = (
     "lightning.pytorch.callbacks.model_checkpoint",
@@ -52,22 +53,23 @@ def _adapt(module: ModuleType) -> None:
     module.ModelCheckpoint.load_state_dict = load_state_dict
 
 
-class _Finder:
-    """Adapts the module when the program imports it."""
+def move_folders(earlier: list[str], work: str) -> None:
+    """Replaces earlier working directories in the settings that a script loads."""
 
-    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
-        spec = PathFinder.find_spec(name, path) if name in _MODULES else None
-        if spec is None:
-            return None
-        loader: Any = spec.loader
-        run = loader.exec_module
+    def moved(value: Any, depth: int = 0) -> Any:
+        if type(value) is str or type(value).__name__ == "PosixPath":
+            old = next((folder for folder in earlier if f"{value}/".startswith(f"{folder}/")), None)
+            return type(value)(work + str(value)[len(old) :]) if old else value
+        inner = vars(value) if type(value).__name__.endswith("Namespace") and hasattr(value, "__dict__") else value
+        # Larger and deeper collections are data.
+        if type(inner) in (dict, list) and len(inner) <= 1000 and depth < 4:
+            for key in list(inner) if type(inner) is dict else range(len(inner)):
+                inner[key] = moved(inner[key], depth + 1)
+        return value
 
-        def exec_module(module: ModuleType) -> None:
-            run(module)
-            _adapt(module)
-
-        loader.exec_module = exec_module
-        return spec
+    for module in ("torch.serialization", "json", "pickle", "yaml"):
+        around(module, "load", lambda load, *arguments, **options: moved(load(*arguments, **options)))
 
 
-sys.meta_path.insert(0, _Finder())
+for _name in _MODULES:
+    after_import(_name, _adapt)

@@ -47,6 +47,8 @@ if "BONFIRE_THREADS" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_threads")
 if "BONFIRE_RESUME" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_restored_paths")
+if "BONFIRE_STOP" in os.environ and sys.hexversion >= 0x03070000:
+    __import__("bonfire_torchrun")
 # Before Python 3.10, only a command shows its name here, and not a module.
 _arguments = getattr(sys, "orig_argv", getattr(sys, "argv", [])[:1])
 if "PET_NNODES" in os.environ and any("accelerate" in word for word in _arguments):

@@ -91,10 +91,8 @@ def choice_key(label: Any) -> tuple[bool, Any]:
 
 def _adapt_lightning(folder: str) -> None:
     """Does what `sitecustomize` does for a program that continues."""
-    if bonfire.resume and "bonfire_restored_paths" not in sys.modules:
-        imported = importlib.import_module("bonfire_restored_paths")
-        for name in sys.modules.keys() & set(imported._MODULES):
-            imported._adapt(sys.modules[name])
+    if bonfire.resume:
+        importlib.import_module("bonfire_restored_paths")
     if paths := sys.modules.get("bonfire_restored_paths"):
         # It knows an earlier working directory by its name.
         restored, moved = paths._restored, f"/{ROOT}{folder}/"

@@ -40,6 +40,7 @@ class Habits:
     slow_best: bool = False  # a moment passes between best.pt and a checkpoint that follows it
     writes_beside: bool = False  # a hidden file, and one in ../results
     writes_secret: bool = False  # into a file, which must then stay on the worker
+    has_optimizer: bool = False
 
 
 @dataclass(frozen=True)
@@ -112,6 +113,7 @@ def choose(seed: int) -> Case:
             slow_best=habits.best == "before" and chance.random() < 0.5,
             writes_beside=chance.random() < 0.5,
             writes_secret=chance.random() < 0.3,
+            has_optimizer=random.Random(f"optimizer {seed}").random() < 0.5,
         ),
     )
     if not searches and chance.random() < 0.5:

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from habits import Case, Habits
+from support.own_checkpoints import write_optimizer
 
 METRIC = "loss"
 
@@ -14,6 +15,7 @@ def write_project(case: Case, folder: Path) -> None:
     folder.mkdir(parents=True)
     shutil.copy(Path(__file__).with_name("toy.py"), folder)
     (folder / "train.py").write_text(script(case))
+    write_optimizer(folder)
     if case.habits.shell:
         (folder / "train.sh").write_text('set -e\npython3 train.py "$@"\necho finished\n')
 
@@ -77,6 +79,7 @@ def script(case: Case) -> str:
         "import json, os, signal, sys",
         *["import bonfire"] * (habits.saves == "call" or habits.reports == "log"),
         "import toy",
+        *["from torch.optim.optimizer import step"] * habits.has_optimizer,
         "",
         'out = os.path.abspath("out")' if habits.resumes == "pointer" else 'out = "out"',
         f'state = {{"epoch": 0, "weights": "{case.seed} " + sys.argv[1], "loss": 10, "best": 9}}',
@@ -199,6 +202,7 @@ def epoch(habits: Habits) -> list[str]:
     return [
         *["if toy.RANK == 0:", f'    print("Epoch", {shown}, flush=True)'] * habits.announces,
         "state = toy.train(state)",
+        *["step()"] * habits.has_optimizer,
         *([*saves, *between, *reports] if habits.saves_first else [*reports, *between, *saves]),
         *[history] * habits.history,
         'toy.at("done", epoch)',

@@ -86,7 +86,7 @@ class Comparison:
         habits = self.habits
         may_mislead = habits.saves_untrained or (habits.works_between and habits.saves_first)
         topics = [warning["topic"] for warning in self.outcome.sweep.get("warnings", [])]
-        return may_mislead and not habits.announces and "checkpoint-order" in topics
+        return may_mislead and not (habits.announces or habits.has_optimizer) and "checkpoint-order" in topics
 
     def is_lost(self, start: Start) -> bool:
         return any(event.kind in LOSSES for event in events_of(self.outcome, start))

@@ -473,10 +473,12 @@ def test_a_worker_that_is_stopped_after_its_coordinator_sends_its_results_at_its
     wait_until(lambda: not unsent.exists())
 
 
-def test_a_pipe_that_holds_back_a_line_gets_a_warning(slow):
+def test_a_pipe_that_holds_back_a_line_changes_no_value(slow):
     slow.worker()
-    script = 'for n in range(1, 5): weights("w.pt", n, 9); print(f"Epoch {n} loss 0.{n}", flush=True); time.sleep(1.5)'
+    script = 'for n in range(1, 5): weights("w.pt", n, 9); print(f"Epoch {n} loss 0.{n}", flush=True); time.sleep(0.5)'
     # The third line is only printed with the fourth.
     command = ["sh", "-c", f"{sys.executable} train.py | sed -u 3N"]
     slow.submit(script, command=command, search=search(), metrics=PRINTED, checkpoint={"files": "w.pt"})
-    assert "checkpoint-output" in [warning["topic"] for warning in slow.ended()["warnings"]]
+    assert [warning["topic"] for warning in slow.ended()["warnings"]] == ["unused-parameter"]
+    assert [(one["epoch"], one["value"]) for one in slow.trial()["checkpoints"]] == [(1, 0.1), (4, 0.4)]
+    assert slow.exported().read_bytes() == weights(4, 9)

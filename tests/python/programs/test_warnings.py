@@ -146,7 +146,7 @@ kill -CONT $PPID; sleep 0.1
     (tmp_path / "train.sh").write_text(script)
     spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
     write_spec(tmp_path, command=["sh", "train.sh", "{lr}"], **spec)
-    assert "stalled" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-stall"]
+    assert "checkpoint-order" in warnings_of(tmp_path, "run", "tune.yaml")
 
 
 def test_a_checkpoint_does_not_get_the_value_before_one_that_is_read_late(tmp_path):
@@ -183,6 +183,14 @@ done
     assert (tmp_path / "best.pt").read_text() == "2\n"
 
 
+def candidates(folder, trial):
+    """The contents of the checkpoint that is listed as the best, and of its rivals."""
+    kept = folder / trial.replace("/", "-")
+    commands_in(folder)("trial", "artifact", "get", trial, "possibly-best", kept)
+    subprocess.run([BONFIRE, "checkpoint", "export", trial, kept / "listed", "--best"], cwd=folder)
+    return [file.read_text() for file in kept.rglob("*") if file.is_file()]
+
+
 def late(seconds):
     return f'| (while read -r line; do (sleep {seconds}; echo "$line") & done; wait)'
 
@@ -196,7 +204,7 @@ HOLDS_ONE = '| (read -r last; while read -r line; do echo "$last"; last=$line; d
         (":", late(1.5), False, True),
         (":", f"| tee log {late(1)}", True, True),
         ("echo Epoch 0 loss 9", HOLDS_ONE, True, True),  # its times are those of a script that counts from 0
-        (":", "| tee log", True, False),
+        (":", "| tee log", False, False),
     ],
 )
 def test_the_best_weights_are_kept_if_a_pipe_may_delay_the_lines(tmp_path, start, pipe, is_stopped, warns):
@@ -210,11 +218,10 @@ done; sleep 0.3) {pipe}
     spec = {"metrics": PRINTED, "search": search, "checkpoint": {"files": "last.pt"}}
     write_spec(tmp_path, command=["sh", "train.sh", "{lr}"], **spec)
     warnings, bonfire = warnings_of(tmp_path, "run", "tune.yaml"), commands_in(tmp_path)
-    assert ("checkpoint-delay" in warnings) == warns, warnings
+    assert ("checkpoint-order" in warnings) == warns, warnings
     assert curve(tmp_path, "best")[-1][1] == 2
     if warns:
-        bonfire("trial", "artifact", "get", "best", "possibly-best", "kept")
-        assert "2\n" in [file.read_text() for file in tmp_path.glob("kept/?-before/last.pt")]
+        assert "2\n" in candidates(tmp_path, "last/0")
     else:
         bonfire("checkpoint", "export", "best", "best.pt", "--best")
         assert (tmp_path / "best.pt").read_text() == "2\n"
@@ -231,12 +238,11 @@ for epoch, loss in enumerate([3, 1, 2, 4, 5], 1):
     open("last.pt", "w").write(str(epoch))
 """)
     spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
-    # With -I, only the times show the buffer.
+    # With -I, Python runs without the hook.
     write_spec(tmp_path, command=[sys.executable, "-I", "train.py", "{lr}"], **spec)
-    assert "seems to wait in a buffer" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-delay"]
+    assert "a buffer" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-order"]
     if noise or flushes:
-        commands_in(tmp_path)("trial", "artifact", "get", "best", "possibly-best", "kept")
-        assert "2" in [file.read_text() for file in tmp_path.glob("kept/?-before/last.pt")]
+        assert "2" in candidates(tmp_path, "last/0")
 
 
 # Both evaluate before they train, and flush once in each epoch. So they look like a script that counts from 0.
@@ -283,20 +289,10 @@ def test_a_buffer_that_is_flushed_once_in_each_epoch_loses_no_weights(tmp_path, 
     write_spec(tmp_path, command=["sh", "train.sh", "{case}"], **spec)
     warnings, bonfire = warnings_of(tmp_path, "run", "tune.yaml", "--slots=3"), commands_in(tmp_path)
     topics = [topic for topic in warnings if "checkpoint" in topic]
-    assert topics == [] if is_prompt else "checkpoint-delay" in topics, warnings
+    assert topics == [] if is_prompt else "checkpoint-order" in topics, warnings
     for number, command in enumerate(commands):
         if is_prompt:
             bonfire("checkpoint", "export", f"last/{number}", f"best-{number}", "--best")
             assert (tmp_path / f"best-{number}").read_text() == "1", command
         else:
-            bonfire("trial", "artifact", "get", f"last/{number}", "possibly-best", f"kept-{number}")
-            assert "1" in [file.read_text() for file in tmp_path.glob(f"kept-{number}/?-before/last.pt")], command
-
-
-def test_python_that_cannot_be_observed_gets_a_warning_but_no_copies(tmp_path):
-    (tmp_path / "late.py").write_text(LATE_PYTHON)
-    search = grid({"kind": "plateau", "patience": 1}, seed=[1])
-    spec = {"metrics": PRINTED, "search": search, "checkpoint": {"files": "last.pt"}}
-    write_spec(tmp_path, command=["sh", "-c", "PYTHONPATH=. python3 late.py sys.stdout own"], **spec)
-    assert "PYTHONPATH" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-delay"]
-    assert "possibly-best" not in commands_in(tmp_path)("trial", "artifact", "list", "best")
+            assert "1" in candidates(tmp_path, f"last/{number}"), command

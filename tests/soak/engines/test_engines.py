@@ -426,15 +426,3 @@ def test_a_worker_in_a_container_starts_its_trials_beside_it(site, engine):
     assert "yielded" in site.first_end()
     site.fleet.run("sweep", "resume", sweep)
     site.wait_for_log("from weights")
-
-
-@pytest.mark.parametrize("pipe", ["", '| while read -r line; do echo "$line"; done'])
-def test_only_a_pipe_of_the_script_is_taken_to_delay_its_output(site, pipe):
-    script = f"for loss in 3 1 2 4 5 6 7 8 9; do sleep 1; echo loss $loss; echo $loss >last.pt; done {pipe}"
-    search = {"objective": {"metric": "loss"}, "scheduler": {"kind": "plateau", "patience": 1}}
-    search |= {"sampler": {"kind": "grid"}, "parameters": {"seed": {"values": [1]}}}
-    site.worker()
-    spec = site.spec(script, search=search, metrics={"loss": r"loss (\S+)"}, checkpoint={"files": "last.pt"})
-    site.fleet.run("run", spec)
-    sweep = json.loads(site.fleet.run("sweep", "show", "last", "-o", "json"))
-    assert ("checkpoint-delay" in [warning["topic"] for warning in sweep.get("warnings", [])]) == bool(pipe)

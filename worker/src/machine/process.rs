@@ -1,10 +1,8 @@
 //! This process and others: their memory, descendants and priority.
 
-pub mod buffer;
 pub mod details;
 pub mod first;
 pub mod memory;
-pub mod relay;
 pub mod tree;
 
 pub fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {

@@ -83,6 +83,7 @@ impl Run<'_> {
             Some(stop) => AttemptEnd::on_order(stop.save),
             None => self.decide_end(&status, kernel_oom, &lines),
         };
+        let end = self.check_folder().unwrap_or(end);
         self.check_end(&end);
         self.fail_if_diverged(end)
     }
@@ -134,7 +135,11 @@ impl Run<'_> {
             self.note_container_stop();
             self.read_metrics(false);
             self.save_watched(None);
-            let requested = self.trial.requested_end();
+            // It may finish what it is writing, but all further training would be lost.
+            let requested = self
+                .trial
+                .requested_end()
+                .or_else(|| self.check_folder().map(|_| true));
             // Many programs evaluate first and then save. At a rung, the signal would end them before they have saved.
             if requested.is_some() || self.is_at_rung {
                 let _ = File::create(&self.started.folder.stop);

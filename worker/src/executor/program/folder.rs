@@ -1,5 +1,6 @@
 //! The files of an attempt that runs a program: working directory, data, and those with which it communicates.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::symlink;
@@ -24,7 +25,8 @@ const UNPACKED: &str = "resume";
 const UNPACKED_BESIDE: &str = "resume-beside";
 
 /// Where a program has written a checkpoint that `checkpoint.files` names. Paths are relative to the working directory.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Origin {
     pub path: PathBuf,
     /// The best checkpoint so far, and its value.
@@ -34,6 +36,12 @@ pub(super) struct Origin {
     pub parent: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delays: Option<Delays>,
+    /// What `timeline.rs` has learned of the training loop. A start with one epoch left cannot learn that again.
+    pub loop_sites: BTreeSet<i64>,
+    pub usual_values: Option<usize>,
+    pub has_assumed: bool,
+    /// The absolute working directories of all starts so far.
+    pub folders: BTreeSet<PathBuf>,
 }
 
 /// How long after a checkpoint the program has begun further files, and reported its value if that came later.

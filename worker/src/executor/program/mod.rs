@@ -3,6 +3,7 @@
 mod end;
 mod folder;
 mod report;
+mod restart;
 mod save;
 mod start;
 mod team;
@@ -159,7 +160,7 @@ impl<'a> Run<'a> {
     ) -> AttemptEnd {
         let end = decide_end(status, kernel_oom, output);
         let mut end = self.started.child.explain(end, output);
-        if let AttemptEnd::Failed { detail, .. } = &mut end {
+        if let AttemptEnd::Failed { detail, failure } = &mut end {
             if let Some(error) = group::recorded_error(&self.started.folder.error) {
                 *detail = redact(&error, &self.started.secrets);
             }
@@ -170,6 +171,9 @@ impl<'a> Run<'a> {
                     "; the program does not get the variable {name}: add env: [{name}] to the spec, or secrets: [{name}] for a password"
                 );
                 detail.insert_str(detail.find('\n').unwrap_or(detail.len()), &hint);
+            }
+            if *failure == Failure::Command {
+                self.explain_restart(detail, output);
             }
             let misses_worker = self.started.shards.misses_worker;
             return group::wait_for_restart(self.trial, misses_worker).unwrap_or(end);
@@ -190,6 +194,7 @@ impl<'a> Run<'a> {
 
     /// Reads and reports new metrics.
     fn read_metrics(&mut self, has_ended: bool) {
+        let began = report::hook::now();
         let mut lines = self.started.sources.read(has_ended);
         if !self.trial.is_reporter() {
             lines.retain(|line| line.as_ref().is_ok_and(|line| line.shard.is_some()));
@@ -225,6 +230,13 @@ impl<'a> Run<'a> {
                     }
                 }
             }
+        }
+        if let Some(watched) = &self.started.watched {
+            watched.set_read(if has_ended {
+                Duration::MAX
+            } else {
+                self.started.sources.read_until(began)
+            });
         }
         self.check_lines();
         if has_ended {

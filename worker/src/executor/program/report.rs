@@ -6,6 +6,7 @@ pub mod checks;
 pub mod counting;
 pub mod evaluations;
 pub mod exception;
+pub(super) mod hook;
 pub mod log;
 pub mod metrics;
 pub mod objective;

@@ -33,7 +33,7 @@ use self::container::Launcher;
 use self::environment::Environment;
 use self::preloader::Preloader;
 use super::folder::{Folder, Origin};
-use super::report::log::OnWait;
+use super::report::hook::Hook;
 use super::report::printed::Printed;
 use super::report::sources::{Sources, first_printed_epoch};
 use super::save::shards::Shards;
@@ -53,7 +53,7 @@ pub(super) use self::container::warn_of_lost_files;
 /// Environment variable with the address for MLflow's client.
 const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
 /// Environment variable with the path of the restored checkpoint.
-const RESUME: &str = "BONFIRE_RESUME";
+pub(super) const RESUME: &str = "BONFIRE_RESUME";
 
 /// A running program, and what it uses.
 pub(super) struct Started {
@@ -156,11 +156,8 @@ pub(super) fn start(
     };
     command.current_dir(&launch.folder.work);
     cores.restrict(&mut command);
-    let on_wait = match &watched {
-        Some(watched) => watched.on_wait(),
-        None => Box::new(|_| {}),
-    };
-    let child = launch.spawn(command, launcher, preloader, &cores, on_wait)?;
+    let hook = watched.as_ref().and_then(Watched::hook).cloned();
+    let child = launch.spawn(command, launcher, preloader, &cores, hook)?;
     Ok(Started {
         folder: launch.folder,
         variables: launch.variables,
@@ -319,7 +316,7 @@ impl<'a> Launch<'a> {
         launcher: Option<Launcher>,
         preloader: Option<&mut Preloader>,
         cores: &Cores,
-        on_wait: OnWait,
+        hook: Option<Hook>,
     ) -> Result<Child, AttemptEnd> {
         let metrics = PrintedMetrics::new(&self.program.metrics);
         let metrics = metrics.map_err(|e| failed(Failure::Unusable, e))?;
@@ -328,6 +325,7 @@ impl<'a> Launch<'a> {
             first_printed_epoch(self.trial, self.program),
             &self.trial.spec.objective.metric,
         );
+        printed.hook = hook;
         let file = File::options().append(true).open(&self.folder.metrics);
         let mut file = file.map_err(io_failed("open the file for metrics"))?;
         let needs_times =
@@ -350,9 +348,9 @@ impl<'a> Launch<'a> {
                         &output,
                     )
                 };
-                Child::start_with(fork, None, trial, secrets, (on_line, on_wait))
+                Child::start_with(fork, None, trial, secrets, on_line)
             }
-            None => Child::start(command, launcher, trial, secrets, (on_line, on_wait)),
+            None => Child::start(command, launcher, trial, secrets, on_line),
         };
         started.map_err(|e| match trial.requested_end() {
             Some(save) => AttemptEnd::on_order(save),
@@ -376,13 +374,7 @@ fn run_to_end(
     secrets: &[String],
     on_wait: impl Fn(),
 ) -> Result<(), String> {
-    let child = Child::start(
-        command,
-        None,
-        trial,
-        secrets.to_vec(),
-        (|_: &str| {}, Box::new(|_| {})),
-    );
+    let child = Child::start(command, None, trial, secrets.to_vec(), |_| {});
     let mut child = child.map_err(|e| e.to_string())?;
     while !child.has_ended(trial) {
         if trial.requested_end().is_some() {

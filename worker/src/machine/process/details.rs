@@ -6,11 +6,7 @@ use std::path::PathBuf;
 
 pub struct Stat {
     pub state: char,
-    /// Its own processor time, in clock ticks.
-    pub cpu: u64,
     pub threads: u32,
-    /// In clock ticks since the boot.
-    pub start: u64,
     /// As from `waitpid`, once it is a zombie.
     pub status: i32,
 }
@@ -21,19 +17,11 @@ pub fn stat(pid: impl Display) -> Option<Stat> {
     // The second field is a name in brackets, which may contain anything.
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     let field = |number: usize| fields.get(number - 3);
-    let ticks = |number| field(number)?.parse::<u64>().ok();
     Some(Stat {
         state: field(3)?.chars().next()?,
-        cpu: ticks(14)? + ticks(15)?,
         threads: field(20)?.parse().ok()?,
-        start: ticks(22)?,
         status: field(52)?.parse().ok()?,
     })
-}
-
-pub fn name_of(pid: u32) -> Option<String> {
-    let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
-    Some(name.trim_end().to_owned())
 }
 
 /// `file`: `cmdline` or `environ`.

@@ -45,6 +45,12 @@ pub fn missing_variable(
     names.max_by_key(|name| name.contains('_'))
 }
 
+/// The path in the error with which Python has failed for lack of a file.
+pub fn missing_file(output: &[String]) -> Option<&str> {
+    let (_, quoted) = output[reason_line(output)?].split_once("No such file or directory: ")?;
+    quoted.split(['\'', '"']).find(|part| !part.is_empty())
+}
+
 /// How to get the metrics of a program that has reported none, but has written these files.
 ///
 /// - `reads_events`: whether the spec has `metrics: tensorboard`.

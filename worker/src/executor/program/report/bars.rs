@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use super::hook::Counts;
+
 /// tqdm writes it after each state of an inner bar.
 const CURSOR_UP: &str = "\x1b[A";
 const STATE_BYTES_MAX: usize = 4_096;
@@ -130,9 +132,33 @@ pub struct Bars {
     /// The last value that was old at the end of its line, and whether that has happened to two different ones.
     old_value: Option<String>,
     pub shows_old_values: bool,
+    /// How far the program was at the last state with a value, and when the bar first showed that value. `None` after the end of its line.
+    counts: Option<(Counts, Counts)>,
+    /// Whether the outer bar has optimiser steps in the place of an inner bar.
+    has_steps: bool,
 }
 
 impl Bars {
+    /// Must be called before `add_state` if the hook has seen the state. A bar counts epochs if the program makes several steps and saves
+    /// between its first two values. That only shows at the second value, so this returns the state with the first one.
+    pub fn add_counts(&mut self, text: &str, value: &str, counts: Counts) -> Option<String> {
+        let earlier = self.counts.replace((counts, counts));
+        let ((last, first), shown, bar) = (earlier?, self.shown.as_ref()?, parse(text)?);
+        self.has_inner |= self.has_steps && counts.steps > last.steps;
+        if shown.value == value {
+            self.counts = Some((counts, first));
+            return None;
+        }
+        let is_next =
+            shown.total == bar.total && bar.count.parse::<u64>().ok() == Some(shown.since? + 1);
+        let is_epoch = counts.steps > first.steps + 1 && counts.writes > first.writes;
+        if !is_next || !is_epoch || self.outer.is_some() || self.others.contains(&bar.key()) {
+            return None;
+        }
+        (self.outer, self.has_inner, self.has_steps) = (Some(bar.key()), true, true);
+        Some(shown.text.clone())
+    }
+
     /// Returns the state whose metrics count now, if any. `value`: that of the objective in `text`.
     pub fn add_state(&mut self, text: &str, value: Option<&str>) -> Option<String> {
         let Some(bar) = parse(text) else {
@@ -198,6 +224,7 @@ impl Bars {
         if self.is_outer(&bar) {
             return &text[bar.end..];
         }
+        self.counts = None;
         // A finished bar has had its value from its first half on, or a message ends the line of one that has moved on with its value.
         let is_old =
             |(since, count)| 2 * since < count || (since < count && bar.count != bar.total);

@@ -208,7 +208,7 @@ impl Run<'_> {
             Note::Follows(setting) => self.checks.ignored.retain(|name| *name != setting),
             Note::Summary(line) => self.checks.summary = line,
             Note::Warning(topic, text) => self.warn(&topic, &text),
-            Note::EventFile(_) | Note::Time(_) => {}
+            Note::EventFile(_) | Note::Time(_) | Note::Printed(_) => {}
         }
     }
 

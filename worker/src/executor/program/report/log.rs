@@ -3,10 +3,9 @@
 mod budget;
 
 use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
-use std::ops::Range;
 use std::os::fd::AsFd;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Instant;
 
 use bonfire_launch::secrets::redact;
 use nix::poll::{PollFd, PollFlags, poll};
@@ -16,59 +15,21 @@ use super::bars::States;
 
 /// Longer lines are split.
 const LINE_BYTES_MAX: usize = 64 << 10;
-/// The pipe is looked at this often. Twice as long without a look is a stall.
+/// The pipe is looked at this often.
 const LOOK_MS: u16 = 50;
 
-/// Buffers of output have at least this size, and are written without a longer pause than this.
-const BLOCK_BYTES_MIN: usize = 4_096;
-const BLOCK_PAUSE_MAX: Duration = Duration::from_millis(10);
-
-/// A sign that lines were printed earlier than they are read. Times are counted from 1970.
-pub enum Wait {
-    /// At these times, output may have waited in the pipe.
-    Stall(Range<Duration>),
-    /// At this time, as much has come at once as a full buffer of the program would hold.
-    Block(Duration),
-}
-
-pub type OnWait = Box<dyn Fn(Wait) + Send>;
-
-/// A pipe that notices when it is not read: the machine is busy, or the log cannot be passed on. A read waits for one look.
-struct TimedPipe {
-    pipe: PipeReader,
-    last_look: Duration,
-    last_read: Duration,
-    /// The bytes since the last pause.
-    block_bytes: usize,
-    on_wait: OnWait,
-}
-
-fn clock() -> Duration {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
-}
+/// A pipe whose reads wait only until the next look.
+struct TimedPipe(PipeReader);
 
 impl Read for TimedPipe {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let ready = poll(
-            &mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)],
+        match poll(
+            &mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)],
             LOOK_MS,
-        );
-        let before = std::mem::replace(&mut self.last_look, clock());
-        if self.last_look > before + 2 * Duration::from_millis(LOOK_MS.into()) {
-            (self.on_wait)(Wait::Stall(before..self.last_look));
+        ) {
+            Ok(0) => Err(io::ErrorKind::WouldBlock.into()),
+            _ => self.0.read(buffer),
         }
-        if ready == Ok(0) {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        let count = self.pipe.read(buffer)?;
-        if self.last_look > self.last_read + BLOCK_PAUSE_MAX {
-            self.block_bytes = 0;
-        }
-        if (self.block_bytes + 1..=self.block_bytes + count).contains(&BLOCK_BYTES_MIN) {
-            (self.on_wait)(Wait::Block(self.last_look));
-        }
-        (self.last_read, self.block_bytes) = (self.last_look, self.block_bytes + count);
-        Ok(count)
     }
 }
 
@@ -86,18 +47,11 @@ impl Log {
         pipe: PipeReader,
         secrets: Vec<String>,
         on_output: impl Fn() + Send + 'static,
-        (mut on_line, on_wait): (impl FnMut(&str) + Send + 'static, OnWait),
+        mut on_line: impl FnMut(&str) + Send + 'static,
     ) -> io::Result<Log> {
-        let pipe = TimedPipe {
-            pipe,
-            last_look: clock(),
-            last_read: Duration::ZERO,
-            block_bytes: 0,
-            on_wait,
-        };
         let thread = std::thread::Builder::new().name("log".into());
         let thread = thread.spawn(move || {
-            let mut pipe = BufReader::new(pipe);
+            let mut pipe = BufReader::new(TimedPipe(pipe));
             let mut lines = Budget::new(Instant::now(), print);
             let (mut line, mut states) = (Vec::new(), States::default());
             let secret_bytes_max = secrets.iter().map(String::len).max().unwrap_or(0);
@@ -177,39 +131,12 @@ fn last_shown(line: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn ignored() -> (impl FnMut(&str), OnWait) {
-        (|_: &str| {}, Box::new(|_| {}))
-    }
-
-    #[test]
-    fn the_time_that_a_line_waits_behind_another_is_a_stall() {
-        let (pipe, mut writer) = io::pipe().unwrap();
-        let (sender, stalls) = std::sync::mpsc::channel();
-        let (begins, begun) = std::sync::mpsc::channel();
-        let on_line = move |_: &str| {
-            begins.send(clock()).unwrap();
-            std::thread::sleep(3 * Duration::from_millis(LOOK_MS.into()));
-        };
-        let on_wait: OnWait = Box::new(move |stall| sender.send(stall).unwrap());
-        let log = Log::start(pipe, Vec::new(), || {}, (on_line, on_wait)).unwrap();
-        writer.write_all(b"first\n").unwrap();
-        let held_up = begun.recv().unwrap();
-        writer.write_all(b"second\n").unwrap();
-        drop(writer);
-        log.finish();
-        assert!(
-            stalls
-                .iter()
-                .any(|wait| matches!(wait, Wait::Stall(times) if times.contains(&held_up)))
-        );
-    }
-
     #[test]
     fn output_without_a_line_break_is_noticed() {
         let (pipe, mut writer) = io::pipe().unwrap();
         let (sender, noticed) = std::sync::mpsc::channel();
         let on_output = move || sender.send(()).unwrap_or_default();
-        let log = Log::start(pipe, Vec::new(), on_output, ignored()).unwrap();
+        let log = Log::start(pipe, Vec::new(), on_output, |_| {}).unwrap();
         writer.write_all(b"\r10 %").unwrap();
         noticed.recv().unwrap();
         drop(writer);
@@ -234,7 +161,7 @@ mod tests {
     #[test]
     fn secrets_in_long_lines_are_redacted() {
         let (pipe, mut writer) = io::pipe().unwrap();
-        let log = Log::start(pipe, vec!["hunter2".to_owned()], || {}, ignored()).unwrap();
+        let log = Log::start(pipe, vec!["hunter2".to_owned()], || {}, |_| {}).unwrap();
         let start = "x".repeat(LINE_BYTES_MAX - 3);
         writer.write_all(start.as_bytes()).unwrap();
         writer.write_all(b"hunter2 y").unwrap();

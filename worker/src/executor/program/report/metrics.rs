@@ -33,6 +33,10 @@ pub struct MetricsLine {
     pub note: Option<Note>,
     /// When the program wrote it, counted from 1970, if that is known.
     pub time: Option<Duration>,
+    /// Whether `time` only says when the output has shown the line.
+    pub may_be_late: bool,
+    /// Where it ends in the metrics file.
+    pub offset: u64,
     /// Instead of `time`, for the lines of the Python module.
     pub logged: Option<Duration>,
     /// For scalars of event files: whether their step may count something else than that of the objective, so that it must not move the position.
@@ -53,8 +57,10 @@ pub enum Note {
     Optimizer(bool),
     /// Its last printed line with the objective, if that looks like a summary.
     Summary(Option<String>),
-    /// The time of the next line.
+    /// When the next line was read from the output.
     Time(Duration),
+    /// When the next line was printed, as the hook knows.
+    Printed(Duration),
     /// It follows this setting of the spec, by the crate `bonfire-trial`.
     Follows(String),
     /// A topic and a text.
@@ -76,6 +82,8 @@ impl MetricsLine {
         let empty = MetricsLine {
             time: self.time,
             logged: self.logged,
+            may_be_late: self.may_be_late,
+            offset: self.offset,
             ..MetricsLine::default()
         };
         *self == empty
@@ -117,7 +125,9 @@ pub struct MetricsFile {
     /// Number of lines so far.
     lines: u64,
     /// See [`Note::Time`].
-    next_time: Option<Duration>,
+    next_time: Option<(Duration, bool)>,
+    /// Joined lines have the time of the one with this metric.
+    pub objective: String,
 }
 
 impl MetricsFile {
@@ -128,6 +138,7 @@ impl MetricsFile {
             partial: Vec::new(),
             lines: 0,
             next_time: None,
+            objective: String::new(),
         }
     }
 
@@ -149,8 +160,8 @@ impl MetricsFile {
         loop {
             let mut bytes = Vec::new();
             let read = file.by_ref().take(CHUNK).read_to_end(&mut bytes);
-            self.offset += bytes.len() as u64;
             for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+                self.offset += part.len() as u64;
                 if self.partial.len() <= LINE_BYTES_MAX {
                     self.partial.extend_from_slice(part);
                 }
@@ -180,17 +191,23 @@ impl MetricsFile {
         };
         let time = self.next_time.take();
         if let Ok(line) = &mut parsed {
-            if let Some(Note::Time(next_time)) = line.note {
-                self.next_time = Some(next_time);
+            if let Some(Note::Time(next_time) | Note::Printed(next_time)) = line.note {
+                self.next_time = Some((next_time, matches!(line.note, Some(Note::Time(_)))));
                 return;
             }
-            line.time = time;
+            (line.time, line.may_be_late, line.offset) = (
+                time.map(|time| time.0),
+                time.is_some_and(|time| time.1),
+                self.offset,
+            );
         }
         if let (Ok(line), Some(Ok(last))) = (&mut parsed, found.last_mut())
             && last.continues_with(line)
         {
-            last.time = line.time;
-            last.logged = line.logged;
+            if !last.names().any(|name| *name == self.objective) {
+                (last.time, last.may_be_late) = (line.time, line.may_be_late);
+                (last.logged, last.offset) = (line.logged, line.offset);
+            }
             last.metrics.append(&mut line.metrics);
             last.not_finite.append(&mut line.not_finite);
             last.not_numbers.append(&mut line.not_numbers);

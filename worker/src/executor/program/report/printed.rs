@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::bars::{Bars, is_bar, is_state, without_speed};
 use super::counting::{Counting, OF_TRAINER};
+use super::hook::Hook;
 use super::summary::Summary;
 
 /// The metrics that give the position of the others.
@@ -24,6 +25,7 @@ const OLD_VALUES: &str = "a progress bar goes on showing a value of the objectiv
 before, values and checkpoints are one epoch apart: print a line after each validation, and let the pattern in metrics match only that";
 
 pub struct Printed {
+    pub hook: Option<Hook>,
     metrics: PrintedMetrics,
     /// The last epoch and step. Many programs print them in a line of their own.
     position: Map<String, Value>,
@@ -43,6 +45,7 @@ pub struct Printed {
 impl Printed {
     pub fn new(metrics: PrintedMetrics, first_epoch: FirstEpoch, objective: &str) -> Printed {
         Printed {
+            hook: None,
             metrics,
             position: Map::new(),
             objective: objective.to_owned(),
@@ -58,53 +61,71 @@ impl Printed {
     /// Appends what a line of the output has to the metrics file. `needs_times`: whether to note its time. The reader of that file may
     /// be busy for a whole epoch, and also knows printed lines by their time.
     pub fn record(&mut self, line: &str, file: &mut File, needs_times: bool) -> io::Result<()> {
-        let Some(mut lines) = self.read(line) else {
-            return Ok(());
-        };
-        if needs_times {
-            // A network file system has a clock of its own, and the times of checkpoints come from that.
-            file.write_all(b"\n")?;
-            let time = file.metadata()?.modified()?;
-            let time = time
-                .duration_since(SystemTime::UNIX_EPOCH)
-                .unwrap_or_default();
-            if self.objective.is_empty() || time.abs_diff(self.time) > TOGETHER {
-                self.time = time;
+        for (text, mut lines) in self.read_all(line) {
+            if needs_times {
+                let note = match self.hook.as_ref().and_then(|hook| hook.time_of_line(&text)) {
+                    Some(time) => json!({ "bonfire": { "printed": time } }),
+                    None => json!({ "bonfire": { "time": self.time_in(file)? } }),
+                };
+                let last_line = lines.trim_end().rfind('\n').map_or(0, |end| end + 1);
+                lines.insert_str(last_line, &format!("{note}\n"));
             }
-            let last_line = lines.trim_end().rfind('\n').map_or(0, |end| end + 1);
-            let note = json!({ "bonfire": { "time": self.time } });
-            lines.insert_str(last_line, &format!("{note}\n"));
+            file.write_all(lines.as_bytes())?;
         }
-        file.write_all(lines.as_bytes())
+        Ok(())
     }
 
-    /// The lines for the metrics file, if this line of the output has metrics or a new position.
-    fn read(&mut self, line: &str) -> Option<String> {
+    /// A network file system has a clock of its own, and without the hook the times of checkpoints come from that.
+    fn time_in(&mut self, file: &mut File) -> io::Result<Duration> {
+        file.write_all(b"\n")?;
+        let time = file.metadata()?.modified()?;
+        let time = time
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
+        if self.objective.is_empty() || time.abs_diff(self.time) > TOGETHER {
+            self.time = time;
+        }
+        Ok(self.time)
+    }
+
+    /// The texts with metrics or a new position that count after this line of the output, each with its lines for the metrics file.
+    fn read_all(&mut self, line: &str) -> Vec<(String, String)> {
         if self.metrics.is_empty() {
-            return None;
+            return Vec::new();
         }
         let text = without_colours(line);
         let value = is_bar(&text).then(|| self.place_of(&self.objective, &text));
         let value = value.flatten();
-        if is_state(line) {
+        let was_old = self.bars.shows_old_values;
+        let texts = if is_state(line) {
             self.has_bar_of_zero |= self
                 .place_of("epoch", &text)
                 .is_some_and(|at| &text[at] == "0");
-            let state = self
-                .bars
-                .add_state(&text, value.map(|place| &text[place]))?;
-            return self.read_metrics(state.trim_end());
-        }
-        let was_old = self.bars.shows_old_values;
-        let rest = self.bars.add_line(&text, value);
-        let lines = self.read_metrics(rest.trim_end())?;
-        Some(match self.bars.shows_old_values && !was_old {
+            let value = value.map(|place| &text[place]);
+            let counts = value
+                .and(self.hook.as_ref())
+                .and_then(|hook| hook.counts_at(text.trim_end()));
+            let first = value
+                .zip(counts)
+                .and_then(|(value, counts)| self.bars.add_counts(&text, value, counts));
+            [first, self.bars.add_state(&text, value)]
+        } else {
+            [None, Some(self.bars.add_line(&text, value).to_owned())]
+        };
+        let warning = match self.bars.shows_old_values && !was_old {
             true => format!(
-                "{}\n{lines}",
+                "{}\n",
                 json!({ "bonfire": { "warning": ["bar-value", OLD_VALUES] } })
             ),
-            false => lines,
-        })
+            false => String::new(),
+        };
+        let read = |text: String| {
+            Some((
+                text.trim_end().to_owned(),
+                warning.clone() + &self.read_metrics(text.trim_end())?,
+            ))
+        };
+        texts.into_iter().flatten().filter_map(read).collect()
     }
 
     fn place_of(&self, metric: &str, line: &str) -> Option<Range<usize>> {
@@ -213,7 +234,7 @@ fn place_in(line: &str, part: &str) -> Range<usize> {
 }
 
 /// Replaces the words for numbers that are not finite.
-fn with_number(line: &str, number: &str) -> String {
+pub(super) fn with_number(line: &str, number: &str) -> String {
     let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
     let mut replaced = String::with_capacity(line.len());
     for piece in line.split_inclusive(is_separator) {
@@ -228,7 +249,7 @@ fn with_number(line: &str, number: &str) -> String {
 }
 
 /// A number; otherwise a text, which is reported when the file is read.
-fn value_of(text: &str) -> Value {
+pub(super) fn value_of(text: &str) -> Value {
     // The expression may also match the full stop of a sentence.
     match text.trim().trim_end_matches(['.', ',']).parse::<f64>() {
         Ok(number) if number.is_finite() => number.into(),
@@ -238,7 +259,7 @@ fn value_of(text: &str) -> Value {
 }
 
 /// Removes the control sequences of terminals, which end with a letter.
-fn without_colours(line: &str) -> String {
+pub(super) fn without_colours(line: &str) -> String {
     let mut parts = line.split("\x1b[");
     let first = parts.next();
     let rest = parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1));
@@ -248,6 +269,12 @@ fn without_colours(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Printed {
+        fn read(&mut self, line: &str) -> Option<String> {
+            Some(self.read_all(line).pop()?.1)
+        }
+    }
 
     fn printed(patterns: &[(&str, &str)], first_epoch: FirstEpoch) -> Printed {
         let owned = |(name, pattern): &(&str, &str)| ((*name).to_owned(), (*pattern).to_owned());

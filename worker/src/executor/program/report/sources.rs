@@ -39,12 +39,10 @@ impl Sources {
         let (order, is_reporter) = (&trial.begin.order, trial.is_reporter());
         let reads_events = is_reporter && program.tensorboard;
         let has_new_rate = is_reporter && changed_rates(order).next().is_some();
-        // The time of a printed line decides to which checkpoint it belongs.
-        let times_lines = !program.checkpoint_files.is_empty() && !program.metrics.is_empty();
         let observed = [
             ("events", reads_events),
             ("rate", has_new_rate),
-            ("output", times_lines),
+            ("saves", super::hook::is_wanted(program)),
         ];
         let observed: Vec<&str> = observed
             .into_iter()
@@ -59,9 +57,11 @@ impl Sources {
             false => first_printed_epoch(trial, program),
         };
         let from_epoch = order.from.as_ref().map_or(0, |from| from.epoch);
+        let mut file = MetricsFile::new(folder.metrics.clone());
+        file.objective.clone_from(&trial.spec.objective.metric);
         Sources {
             own_epochs: OwnEpochs::new(first_epoch, from_epoch),
-            file: MetricsFile::new(folder.metrics.clone()),
+            file,
             events: reads_events.then(|| EventFiles::new(trial, program, &folder.work)),
             unread: is_reporter.then(unread).flatten(),
         }
@@ -71,6 +71,13 @@ impl Sources {
     pub fn read(&mut self, has_ended: bool) -> Vec<Result<MetricsLine, String>> {
         let lines = self.read_all(has_ended);
         self.own_epochs.count(lines, has_ended)
+    }
+
+    /// The time up to which all values have been returned, after a call of `read` that began at `began`.
+    pub fn read_until(&self, began: Duration) -> Duration {
+        self.events
+            .as_ref()
+            .map_or(began, |events| events.read_until(began))
     }
 
     fn read_all(&mut self, has_ended: bool) -> Vec<Result<MetricsLine, String>> {

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bonfire_domain::spec::Program;
 
 use self::event::{Decoder, read_record};
 use self::lines::{Lines, Scalar};
+use super::hook::now;
 use super::metrics::{MetricsLine, Note};
 use crate::executor::trial::Trial;
 
@@ -25,6 +26,8 @@ const PAUSE_FACTOR: u32 = 20;
 const SKIPPED: [&str; 4] = [".git", "__pycache__", "site-packages", "node_modules"];
 /// A value that reaches its file later than this may miss its checkpoint.
 const DELAY_MAX: Duration = Duration::from_secs(5);
+/// How long the thread of a writer may take to bring a scalar to its file.
+const WRITER_DELAY: Duration = Duration::from_secs(1);
 
 /// As TensorBoard decides it.
 pub fn is_event_file(path: &Path) -> bool {
@@ -87,6 +90,14 @@ impl EventFiles {
                 ..EventFile::default()
             });
         }
+    }
+
+    /// See [`Sources::read_until`](super::sources::Sources::read_until).
+    pub fn read_until(&self, began: Duration) -> Duration {
+        self.lines
+            .oldest_time()
+            .unwrap_or(began)
+            .min(began.saturating_sub(WRITER_DELAY))
     }
 
     /// The new scalars. `is_urgent`: none may wait for further ones of its step.
@@ -189,8 +200,4 @@ fn search(root: &Path) -> impl Iterator<Item = (PathBuf, u64)> + use<> {
         let file = entry.metadata().ok().filter(fs::Metadata::is_file)?;
         Some((entry.into_path(), file.len()))
     })
-}
-
-fn now() -> Duration {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }

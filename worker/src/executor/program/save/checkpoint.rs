@@ -15,7 +15,9 @@ use crate::executor::checkpoint_files::{self, FILES_PART};
 use crate::executor::outbox::Outbox;
 use crate::executor::trial::{Position, Trial};
 use crate::protocol::frames::{ExecutorMessage, WrittenCheckpoint};
-use crate::protocol::spool::{CHUNKS_PREFIX, PackedCheckpoint, note_packed};
+use crate::protocol::spool::{
+    CHUNKS_PREFIX, PackedCheckpoint, Version, note_packed, versions_below,
+};
 
 /// Maximum number of large files that get a part of their own. Each part begins with small chunks, and 2 TiB must not have too many.
 const OWN_PARTS_MAX: usize = 1_000;
@@ -25,6 +27,8 @@ pub struct PendingCheckpoint {
     id: AttemptId,
     manifest: CheckpointManifest,
     dir: PathBuf,
+    /// A folder whose files may be hard links to those of the program, and the versions that they must keep.
+    pub linked: Option<(PathBuf, Vec<(String, Version)>)>,
     outbox: Outbox,
     on_full_disk: Box<dyn FnMut(&io::Error) -> bool + Send>,
 }
@@ -53,6 +57,7 @@ impl PendingCheckpoint {
         };
         PendingCheckpoint {
             id: trial.id(),
+            linked: None,
             manifest,
             dir: trial.begin.spool.join(format!("{CHUNKS_PREFIX}{number}")),
             outbox: trial.outbox.clone(),
@@ -84,6 +89,15 @@ impl PendingCheckpoint {
             parts,
             &mut self.on_full_disk,
         )?;
+        if let Some((folder, versions)) = &self.linked {
+            let now = std::collections::BTreeSet::from_iter(versions_below(folder));
+            if let Some((name, _)) = versions.iter().find(|version| !now.contains(version)) {
+                fs::remove_dir_all(&self.dir)?;
+                return Err(io::Error::other(format!(
+                    "{name} was overwritten from outside Python; set BONFIRE_HOOK: off in env"
+                )));
+            }
+        }
         self.report(manifest, chunks, false);
         Ok(())
     }

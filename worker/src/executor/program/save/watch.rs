@@ -1,61 +1,62 @@
 //! Watches the files that `checkpoint.files` names, on a thread of its own, and hands over a copy of each complete checkpoint.
 
+mod announced;
 mod copies;
-mod delayed;
-mod end;
-mod evaluations;
 mod listing;
 mod others;
+mod pairing;
 mod progress;
+mod publish;
 mod ranks;
-mod rival;
-mod stall;
+mod rivals;
+mod timeline;
+mod writes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bonfire_domain::search::Goal;
 use bonfire_domain::spec::Program;
 
+use self::announced::Announced;
 use self::copies::Copies;
-use self::delayed::Delayed;
-use self::end::{Holder, Spare};
 use self::listing::Listing;
 use self::others::Others;
-use self::progress::{Complete, Progress};
-use self::rival::Rival;
-use self::stall::Stalls;
+use self::progress::Progress;
+use self::publish::{Snapshot, Spare};
+use self::rivals::Rivals;
+use self::timeline::Timeline;
+use self::writes::{Told, Writes};
 use super::shards::delete;
 use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{Folder, Origin};
-use crate::executor::program::report::log::{OnWait, Wait};
+use crate::executor::program::report::hook::{self, Hook, Record, now};
 use crate::executor::program::team::Handle;
 use crate::executor::trial::Trial;
-use crate::machine::process::buffer::Trainer;
 use crate::machine::process::tree::descendants;
 use crate::protocol::container;
-use crate::protocol::spool::{note_checkpoint, note_source};
+use crate::protocol::spool::{Version, note_checkpoint};
 
-pub use self::evaluations::{Doubt, Evaluation, Place};
 pub use self::others::serve;
+pub use self::pairing::Place;
+pub use self::timeline::Evaluation;
 
 /// Minimum time between two looks at the files.
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 /// With many files, the pause is this many times as long as it takes to list them, up to `LOOK_INTERVAL_MAX`.
 const PAUSE_FACTOR: u32 = 10;
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// How long a scalar may take from its event file to this thread.
-const SCALAR_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// The copy of a complete checkpoint.
 pub struct Found {
     /// In a folder of its own in `BONFIRE_SAVES`.
     pub copy: PathBuf,
+    /// The files in that folder when the checkpoint was complete.
+    pub versions: Vec<(String, Version)>,
     pub place: Place,
     /// When the program began to write it, counted from 1970.
     pub start: Duration,
@@ -76,7 +77,8 @@ pub enum Exit {
 enum Event {
     Evaluated(Evaluation),
     Moved(Duration),
-    Waited(Wait),
+    Read(Duration),
+    Told(Record),
     Hurried,
     Signalled,
     Ended(Exit),
@@ -92,6 +94,7 @@ pub struct Activity {
 }
 
 pub struct Watcher {
+    pub hook: Option<Hook>,
     events: Sender<Event>,
     found: Receiver<Found>,
     activity: Arc<Mutex<Activity>>,
@@ -126,7 +129,21 @@ impl Watcher {
         let (events, received) = channel();
         let (sender, found) = channel();
         let goal = trial.spec.objective.goal;
-        let started = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let earlier = restored.clone().unwrap_or_default();
+        let mut timeline = Timeline::default();
+        (timeline.has_objective, timeline.started) =
+            (!trial.spec.objective.metric.is_empty(), now());
+        (timeline.loop_sites, timeline.usual_values) = (earlier.loop_sites, earlier.usual_values);
+        let (mut folders, told) = (earlier.folders, events.clone());
+        // Fails only after the program's end.
+        let on_record = move |record| drop(told.send(Event::Told(record)));
+        let hook = start_hook(
+            trial,
+            program,
+            (&folder.work, &Vec::from_iter(folders.clone())),
+            on_record,
+        );
+        folders.insert(folder.work.canonicalize()?);
         let watch = Watch {
             patterns: program.checkpoint_files.clone(),
             spool: trial.begin.spool.clone(),
@@ -134,27 +151,26 @@ impl Watcher {
             saves: folder.saves.clone(),
             goal,
             is_detached,
-            reads_event_files: program.tensorboard,
-            prints_values: program.metrics.contains_key(&trial.spec.objective.metric),
-            postponed: None,
+            folders,
+            listing: Listing::default(),
+            announced: Announced::new(files.clone()),
+            writes: Writes::new(program.checkpoint_files[0].clone(), processes),
+            is_polling: false,
             others: Others::new(team, files.clone()),
-            progress: Progress::new(files, path, !trial.spec.objective.metric.is_empty())
+            progress: Progress::new(files, path, timeline)
                 .with_processes(processes)
-                .with_delays(restored.as_ref().and_then(|origin| origin.delays))
-                .with_start(started),
+                .with_delays(earlier.delays),
             copies: Copies::new(
                 folder.work.clone(),
                 trial.begin.spool.join("copies"),
                 processes,
             ),
-            delayed: Delayed::new(goal, started),
-            best: restored.and_then(|origin| origin.best),
+            best: earlier.best,
             writers: BTreeSet::new(),
-            holder: None,
-            trainer: Trainer::default(),
             count: 0,
-            held: None,
-            rival: Rival::new(),
+            snapshots: VecDeque::new(),
+            rivals: Rivals::new(goal),
+            has_inherited_doubt: earlier.has_assumed,
             last_seen: None,
             problem: String::new(),
             found: sender,
@@ -166,6 +182,7 @@ impl Watcher {
             .name("watch".to_owned())
             .spawn(move || watch.run(&received))?;
         Ok(Watcher {
+            hook,
             events,
             found,
             activity,
@@ -181,11 +198,9 @@ impl Watcher {
         self.send(Event::Moved(time));
     }
 
-    /// For the reader of the program's output.
-    pub fn on_wait(&self) -> OnWait {
-        let events = self.events.clone();
-        // Fails only after the program's end.
-        Box::new(move |wait| drop(events.send(Event::Waited(wait))))
+    /// All that the program had reported at this time has been added.
+    pub fn set_read(&self, time: Duration) {
+        self.send(Event::Read(time));
     }
 
     /// There is an order to end the program.
@@ -213,9 +228,24 @@ impl Watcher {
     }
 
     fn send(&self, event: Event) {
+        self.hook.iter().for_each(Hook::catch_up);
         // Fails only if the thread has panicked, which the log shows.
         let _ = self.events.send(event);
     }
+}
+
+/// `None` if the program runs without the hook. `folders`: see [`Hook::start`].
+fn start_hook(
+    trial: &Trial<'_>,
+    program: &Program,
+    folders: (&Path, &[PathBuf]),
+    on_record: impl Fn(Record) + Send + 'static,
+) -> Option<Hook> {
+    let started =
+        hook::is_wanted(program).then(|| Hook::start(trial, program, folders, on_record))?;
+    started
+        .inspect_err(|error| eprintln!("Python's steps and saves cannot be followed: {error}"))
+        .ok()
 }
 
 /// Those of the program on this member.
@@ -233,24 +263,26 @@ struct Watch {
     saves: PathBuf,
     goal: Goal,
     is_detached: bool,
-    reads_event_files: bool,
-    prints_values: bool,
-    /// The files at a time when the next save had begun, while the value of the last one was still on its way.
-    postponed: Option<(Listing, Duration)>,
+    /// The working directories of this start and of the earlier ones.
+    folders: BTreeSet<PathBuf>,
+    /// The files at the last look.
+    listing: Listing,
+    announced: Announced,
+    writes: Writes,
+    /// Set if the hook misses writes, and no steps show when a save is over.
+    is_polling: bool,
     others: Others,
     progress: Progress,
     copies: Copies,
     best: Option<(PathBuf, f64)>,
     /// The processes that were seen writing the pending checkpoint.
     writers: BTreeSet<u32>,
-    holder: Option<Holder>,
-    trainer: Trainer,
-    delayed: Delayed<Arc<Spare>>,
     /// Number of complete checkpoints.
     count: u64,
-    /// See [`Progress::take_doubtful`].
-    held: Option<(Found, Range<Duration>)>,
-    rival: Rival<PathBuf>,
+    snapshots: VecDeque<Snapshot>,
+    rivals: Rivals<Spare>,
+    /// Whether an earlier start has assumed values. Its warning may have been lost with its worker.
+    has_inherited_doubt: bool,
     /// The last checkpoint that the program has begun.
     last_seen: Option<PathBuf>,
     /// The last error that was logged.
@@ -262,56 +294,40 @@ struct Watch {
 
 impl Watch {
     fn run(mut self, events: &Receiver<Event>) {
-        let started = Instant::now();
-        let mut next_look = started;
-        let mut stalls = Stalls::default();
-        let clock = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let mut awake = clock();
+        let mut next_look = Instant::now();
         loop {
-            // It also wakes up during a long pause, to tell that from a stall.
-            let pause = next_look.saturating_duration_since(Instant::now());
-            let event = events.recv_timeout(pause.min(LOOK_INTERVAL));
-            stalls.add_delay(next_look.elapsed());
-            let asleep = std::mem::replace(&mut awake, clock());
-            self.progress.add_stall(asleep..awake);
-            match event {
+            match events.recv_timeout(next_look.saturating_duration_since(Instant::now())) {
                 Ok(Event::Evaluated(evaluation)) => {
-                    if self.prints_values {
-                        self.delayed.add_value(&evaluation);
-                    }
-                    if !evaluation.is_repeat {
-                        stalls.add_evaluation();
-                    }
-                    self.add_evaluation(evaluation);
+                    self.rivals.add_evaluation(evaluation);
+                    self.progress.add_evaluation(evaluation);
                 }
-                Ok(Event::Moved(time)) => self.progress.add_move(time),
-                Ok(Event::Waited(Wait::Stall(times))) => self.progress.add_stall(times),
-                Ok(Event::Waited(Wait::Block(time))) => self.delayed.add_block(time),
+                Ok(Event::Moved(time)) => self.progress.timeline.add_heading(time),
+                Ok(Event::Read(time)) => self.progress.timeline.read_until = time,
+                Ok(Event::Told(record)) => self.add_record(&record),
                 Ok(Event::Hurried) => self.progress.hurry(),
                 Ok(Event::Signalled) => self.progress.interrupt(),
-                Ok(Event::Ended(exit)) => {
-                    if let Some(warning) = stalls.warning(started.elapsed()) {
-                        self.outbox.warn("checkpoint-stall", &warning);
-                    }
-                    return self.finish(exit);
-                }
+                Ok(Event::Ended(exit)) => return self.finish(exit),
                 Err(RecvTimeoutError::Disconnected) => return,
-                Err(RecvTimeoutError::Timeout) if Instant::now() < next_look => {}
                 Err(RecvTimeoutError::Timeout) => {
-                    let pause = self.look(true);
+                    self.add_records_of_others();
+                    let (time, pause) = (now(), self.look(true));
+                    self.publish(time);
                     next_look = Instant::now() + pause;
                 }
             }
         }
     }
 
-    fn add_evaluation(&mut self, evaluation: Evaluation) {
-        self.progress.add_evaluation(evaluation);
-        let is_due = |held: &mut (Found, Range<Duration>)| held.1.contains(&evaluation.time);
-        if let Some((found, _)) = self.held.take_if(is_due) {
-            // Fails only if the attempt has ended.
-            let _ = self.found.send(found);
+    fn add_records_of_others(&mut self) {
+        let mut records = Vec::new();
+        if let Err(error) = self.others.renew(Some(&mut records)) {
+            self.log(&error);
         }
+        records.iter().for_each(|record| self.add_record(record));
+    }
+
+    fn told(&self) -> Option<Told> {
+        self.writes.oldest().filter(|_| !self.is_polling)
     }
 
     /// Returns the pause before the next look.
@@ -336,124 +352,73 @@ impl Watch {
         if !self.progress.is_signalled() && self.others.has_signal() {
             self.progress.interrupt();
         }
-        let clock = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let (listing, now) = self.postponed.take().unwrap_or((listing, clock));
-        let may_postpone = self.reads_event_files && is_running && clock < now + SCALAR_DELAY_MAX;
-        if may_postpone && self.progress.ends_before_its_value(&listing) {
-            self.postponed = Some((listing, now));
-            return Ok(pause);
+        self.announced.set_times(&mut listing);
+        let told = self.told();
+        for later in self
+            .writes
+            .later_checkpoints()
+            .into_iter()
+            .filter(|_| told.is_some())
+        {
+            listing.remove(later);
         }
+        (self.listing, self.progress.told) = (listing, told);
         let is_alive = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
         let has_no_failed_writer =
             self.writers.iter().all(is_alive) || self.others.has_first_ended_well();
         let may_wait = is_running && has_no_failed_writer && !self.others.misses_member();
         let (copies, others) = (&self.copies, &self.others);
         if let Some(complete) = self.progress.look(
-            &listing,
-            now,
+            &self.listing,
+            now(),
             |path| copies.is_prefix(path, others),
             may_wait,
         ) {
-            self.hand_over(complete, false, None);
-        }
-        if let Some((complete, times)) = self.progress.take_doubtful() {
-            self.hand_over(complete, false, Some(times));
+            self.take_snapshot(complete);
+        } else if let Some(told) = told {
+            if self.progress.pending().is_none()
+                && (told.is_over || told.has_stepped)
+                && !told.is_unfinished
+            {
+                // The script has opened a file without changing it, or has deleted its save.
+                self.skip_save();
+            } else if self.progress.timeline.step_count() == 0
+                && self
+                    .progress
+                    .written()
+                    .any(|path| !self.announced.has(path))
+            {
+                self.is_polling = true;
+                self.progress.discard_copy();
+            }
         }
         self.show_activity(self.progress.expects_more());
-        let Some(path) = self.progress.to_copy() else {
+        let Some(path) = self.progress.to_copy().map(Path::to_owned) else {
             return Ok(pause);
         };
-        if self.last_seen.as_deref() != Some(path) {
-            note_checkpoint(&self.spool, path);
-            self.last_seen = Some(path.to_owned());
+        if self.last_seen.as_ref() != Some(&path) {
+            note_checkpoint(&self.spool, &path);
+            self.last_seen = Some(path.clone());
         }
         let processes = processes(&self.spool, self.is_detached);
-        let writers = listing.writers(&self.work, processes.clone());
-        if listing.has_open_file || !writers.is_empty() || self.others.has_writers()? {
+        let writers = self.listing.writers(&self.work, processes);
+        if self.listing.has_open_file || !writers.is_empty() || self.others.has_writers()? {
             self.writers.extend(writers);
             self.show_activity(self.progress.has_just_changed());
             return Ok(pause);
         }
-        if self.prints_values && self.holder.is_none() {
-            self.holder = Holder::find(&self.writers, &processes, &mut self.trainer);
+        // An announced save stays as it is until the script's next write is answered, so it is only linked when it is complete.
+        if self.told().is_none() {
+            self.update_copies(&path)?;
         }
-        let best = self.best.as_ref().map(|(path, _)| path.as_path());
-        self.copies.update(&listing, path, best, &self.others)?;
         self.progress.set_copied();
         Ok(Duration::ZERO)
     }
 
     fn show_activity(&self, is_writing: bool) {
         let mut shown = self.activity.lock().unwrap_or_else(PoisonError::into_inner);
-        shown.is_pending = self.progress.pending().is_some();
+        shown.is_pending = self.progress.pending().is_some() || self.told().is_some();
         shown.last_write = is_writing.then(Instant::now).or(shown.last_write);
-    }
-
-    /// `awaited`: the checkpoint is held back until a value from these times has come.
-    fn hand_over(
-        &mut self,
-        Complete { path, place, start }: Complete,
-        is_last: bool,
-        awaited: Option<Range<Duration>>,
-    ) {
-        if let Some((held, _)) = self.held.take() {
-            held.copy.parent().into_iter().for_each(delete);
-        }
-        self.writers.clear();
-        self.count += 1;
-        let mut is_best = false;
-        if let Place::At(Evaluation {
-            value: Some(value), ..
-        }) = place
-            && self
-                .best
-                .as_ref()
-                .is_none_or(|(_, best)| self.goal.order(value, *best).is_lt())
-        {
-            self.best = Some((path.clone(), value));
-            is_best = true;
-        }
-        let parts = self.progress.last_parts().to_vec();
-        parts.iter().for_each(|part| note_source(&self.spool, part));
-        let has_all = |folder: &&Path| parts.iter().all(|part| part.starts_with(folder));
-        let parent = path.ancestors().find(has_all).filter(|_| parts.len() > 1);
-        let origin = Origin {
-            parent: parent.map(Path::to_owned),
-            path,
-            best: self.best.clone(),
-            delays: self.progress.delays(),
-        };
-        let folder = self.saves.join(format!("watched-{}", self.count));
-        let spare = self.saves.join(format!("rival-{}", self.count));
-        let keep = || self.copies.arrange(&origin, &parts, &spare).ok();
-        for unused in self.rival.add(&place, is_best, keep) {
-            unused.parent().into_iter().for_each(delete);
-        }
-        let spare = self.saves.join(format!("delayed-{}", self.count));
-        let keep = || self.copies.arrange(&origin, &parts, &spare).ok();
-        let keep = || keep().map(Spare).map(Arc::new);
-        if self.prints_values {
-            let has_holder = self.holder.as_ref().is_some_and(Holder::is_likely);
-            self.delayed.add_save(start, has_holder, keep);
-        }
-        match self.copies.arrange(&origin, &parts, &folder) {
-            Ok(copy) => {
-                let found = Found {
-                    copy,
-                    place,
-                    start,
-                    is_last,
-                };
-                if let Some(times) = awaited {
-                    self.held = Some((found, times));
-                    return;
-                }
-                self.others.report_saved(self.copies.files(), &parts);
-                // Fails only if the attempt has ended.
-                let _ = self.found.send(found);
-            }
-            Err(error) => self.log(&error),
-        }
     }
 
     fn log(&mut self, error: &io::Error) {

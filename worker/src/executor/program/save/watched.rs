@@ -1,46 +1,28 @@
 //! Gives the checkpoints that a program writes by itself a step and a value, and saves them.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use super::bursts::Bursts;
 use super::checkpoint::PendingCheckpoint;
 use super::shards::delete;
-use super::watch::{Activity, Doubt, Evaluation, Exit, Found, Place, Watcher};
+use super::watch::{Activity, Evaluation, Exit, Found, Place, Watcher};
 use crate::executor::program::Run;
-use crate::executor::program::report::log::OnWait;
+use crate::executor::program::report::hook::{Hook, now};
 use crate::executor::program::report::metrics::MetricsLine;
 use crate::executor::trial::Position;
 
-/// Within this time, a program is not taken to have trained on.
-const TRAINING_MIN: Duration = Duration::from_secs(1);
-
-const ASSUMED_ORDER: &str = "each checkpoint gets the value that was reported before it. That is wrong if \
-the program saves before it validates, or if a pipe holds back its output; the best weights may then be among the trial's files, in \
-possibly-best. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
-
-const ASSUMED_EPOCH: &str = "each checkpoint gets the epoch that was reported before it. That is one too few if the program saves before \
-it validates. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
-
-const SAVED_AT_SIGNAL: &str = "a checkpoint that was written after SIGTERM has got the last value before it. That is wrong if the program \
-has trained on in between. To make it certain, save after each validation";
+const POSITIONS_MAX: usize = 10_000;
 
 const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, because the validation after it paused for five seconds. Let \
 metrics read only the final value, or call bonfire.save after the validation";
 
-const UNDECIDED_VALUE: &str = "a checkpoint has no value, because two evaluations fit it equally well. So it is not kept as the best one, \
-and its epoch may be off by one. To make it certain, call bonfire.save";
-
-const HELD_OUTPUT: &str = "the values of two epochs have arrived at once, so a pipe or buffer seems to hold back the program's output. Checkpoints \
-may then have no value or that of another epoch, and the best weights may not be kept. Remove the pipe, flush, or call bonfire.save";
-
 pub struct Watched {
     watcher: Watcher,
-    bursts: Bursts,
-    /// The positions of the last evaluation, and of the one before it.
+    /// The position of the last evaluation, and by their steps those of the evaluations before a rung.
     evaluated: Option<Position>,
-    evaluated_before: Option<Position>,
+    positions: BTreeMap<u64, Position>,
     /// The epoch and the step of the last evaluation, as the program has given them.
     given: (Option<f64>, Option<u64>),
     /// The step of the last checkpoint. The coordinator keeps only one for each step.
@@ -48,13 +30,17 @@ pub struct Watched {
     /// Whether the last value is that of a checkpoint which was written before it.
     is_value_taken: bool,
     is_hurried: bool,
-    /// When the program has got SIGTERM, counted from 1970.
-    signalled: Option<Duration>,
+    is_signalled: bool,
 }
 
 impl Watched {
-    pub fn on_wait(&self) -> OnWait {
-        self.watcher.on_wait()
+    pub fn hook(&self) -> Option<&Hook> {
+        self.watcher.hook.as_ref()
+    }
+
+    /// See [`Watcher::set_read`].
+    pub fn set_read(&self, time: Duration) {
+        self.watcher.set_read(time);
     }
 
     /// `saved_step`: that of the checkpoint from which the program continues.
@@ -62,21 +48,21 @@ impl Watched {
         Watched {
             watcher,
             evaluated: None,
-            evaluated_before: None,
-            bursts: Bursts::default(),
+            positions: BTreeMap::new(),
             given: (None, None),
             saved_step,
             is_value_taken: false,
             is_hurried: false,
-            signalled: None,
+            is_signalled: false,
         }
     }
 }
 
-/// Counted from 1970. For a line without a time, that of the metrics file is nearer to the truth than the time at which it is read, and
+/// Counted from 1970. Without the hook, the time of the metrics file is nearer to the truth than the time at which it is read, and
 /// comes from the same clock as that of the checkpoints.
-fn time_of(line: &MetricsLine, metrics: &Path) -> Duration {
-    if let Some(time) = line.time.or(line.logged) {
+fn time_of(line: &MetricsLine, metrics: &Path, hook: Option<&Hook>) -> Duration {
+    let told = || hook?.time_of_offset(line.offset, line.logged.unwrap_or_else(now));
+    if let Some(time) = line.time.or_else(told).or(line.logged) {
         return time;
     }
     let time = fs::metadata(metrics).and_then(|file| file.modified());
@@ -96,26 +82,25 @@ impl Run<'_> {
         let given = (line.epoch, line.step);
         let is_repeat =
             std::mem::replace(&mut watched.given, given) == given && given != (None, None);
-        watched.evaluated_before = watched.evaluated.replace(position);
-        let time = time_of(line, &self.started.folder.metrics);
-        // Without an objective, a heading may follow the last line of the epoch before at once.
-        let is_held = !self.trial.spec.objective.metric.is_empty()
-            && watched.bursts.add(time, position.epoch);
+        watched.evaluated = Some(position);
+        watched
+            .positions
+            .extend((!self.is_at_rung).then_some((position.step, position)));
+        if watched.positions.len() > POSITIONS_MAX {
+            watched.positions.pop_first();
+        }
         let evaluation = Evaluation {
-            time,
+            time: time_of(line, &self.started.folder.metrics, watched.hook()),
+            may_be_late: line.may_be_late,
             position,
             value,
             is_repeat,
             is_at_rung: self.is_at_rung,
             is_after_rung: self.is_after_rung,
-            doubt: None,
         };
         watched.watcher.add_evaluation(evaluation);
         if std::mem::take(&mut watched.is_value_taken) && is_repeat {
             self.warn("checkpoint-value", REPLACED_VALUE);
-        }
-        if is_held {
-            self.warn("checkpoint-output", HELD_OUTPUT);
         }
     }
 
@@ -124,7 +109,7 @@ impl Run<'_> {
         if let Some(watched) = &self.started.watched {
             watched
                 .watcher
-                .add_move(time_of(line, &self.started.folder.metrics));
+                .add_move(time_of(line, &self.started.folder.metrics, watched.hook()));
         }
     }
 
@@ -136,9 +121,8 @@ impl Run<'_> {
     /// Must be called when the program gets SIGTERM, from here or from outside.
     pub fn note_signal(&mut self) {
         if let Some(watched) = &mut self.started.watched
-            && watched.signalled.is_none()
+            && !std::mem::replace(&mut watched.is_signalled, true)
         {
-            watched.signalled = SystemTime::UNIX_EPOCH.elapsed().ok();
             watched.watcher.interrupt();
         }
     }
@@ -148,7 +132,7 @@ impl Run<'_> {
         let Some(watched) = &mut self.started.watched else {
             return;
         };
-        let (watcher, signalled) = (&watched.watcher, watched.signalled);
+        let watcher = &watched.watcher;
         if !watched.is_hurried && self.trial.requested_end().is_some() {
             watched.is_hurried = true;
             watcher.hurry();
@@ -166,31 +150,13 @@ impl Run<'_> {
                     let is_newest = watched.evaluated.is_some_and(|last| last.step == at.step);
                     watched.is_value_taken = is_newest && own.time > found.start;
                 }
-                // SIGTERM has waited for a save after that value, and none has come.
-                if signalled.is_some_and(|at| {
-                    own.time + TRAINING_MIN < at.min(found.start) && at < found.start + TRAINING_MIN
-                }) {
-                    self.warn("checkpoint-value", SAVED_AT_SIGNAL);
-                }
-                if own.doubt == Some(Doubt::MayBeLater) {
-                    self.warn("checkpoint-order", ASSUMED_ORDER);
-                }
-            }
-            let has_objective = !self.trial.spec.objective.metric.is_empty();
-            match found.place {
-                Place::At(own) if own.doubt == Some(Doubt::Undecided) => {
-                    self.warn("checkpoint-value", UNDECIDED_VALUE);
-                }
-                Place::At(own) if own.doubt.is_some() && !has_objective => {
-                    self.warn("checkpoint-order", ASSUMED_EPOCH);
-                }
-                _ => {}
             }
             self.saves.add_checkpoint(at.step);
             self.evaluations.release_up_to(at.step);
             self.report_values();
             self.checkpoints += 1;
-            let pending = PendingCheckpoint::new(self.trial, self.checkpoints, at, value);
+            let mut pending = PendingCheckpoint::new(self.trial, self.checkpoints, at, value);
+            pending.linked = folder.clone().map(|folder| (folder, found.versions));
             self.started.shards.write(found.copy, folder, pending);
         }
     }
@@ -238,18 +204,23 @@ impl Run<'_> {
             Place::Start if found.is_last => None,
             Place::Start => return None,
         };
+        let evaluated_step = watched.evaluated.map(|at| at.step);
+        // The program has been evaluated since. The checkpoint needs a free step before the next evaluation, if need be that of the last.
+        if after != evaluated_step && (self.is_at_rung || !found.is_last) {
+            let before = *watched.positions.get(&after?)?;
+            let next = watched
+                .positions
+                .range(before.step + 1..)
+                .next()
+                .map(|(step, _)| *step)
+                .or(evaluated_step)?;
+            let step =
+                (before.step.max(watched.saved_step.unwrap_or(0)) + 1).min(next.checked_sub(1)?);
+            watched.saved_step = Some(Some(step).filter(|step| Some(*step) > watched.saved_step)?);
+            return Some((Position { step, ..before }, None));
+        }
         if self.is_at_rung {
             return None;
-        }
-        let evaluated_step = watched.evaluated.map(|at| at.step);
-        // If the program has been evaluated since, there may be no free step for it.
-        if after != evaluated_step && !found.is_last {
-            let before = watched
-                .evaluated_before
-                .filter(|at| Some(at.step) == after)?;
-            let step = before.step.max(watched.saved_step.unwrap_or(0)) + 1;
-            watched.saved_step = Some(Some(step).filter(|step| Some(*step) < evaluated_step)?);
-            return Some((Position { step, ..before }, None));
         }
         if let Some(used) = watched.saved_step.max(evaluated_step) {
             self.position.step = self.position.step.max(used + 1);

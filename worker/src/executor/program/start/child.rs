@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 
 use super::container::{Launcher, Running};
 use crate::executor::program::report::exception::reason_line;
-use crate::executor::program::report::log::{Log, OnWait};
+use crate::executor::program::report::log::Log;
 use crate::executor::trial::Trial;
 use crate::machine::process::memory::{has_new_oom_kill, kernel_oom_kills};
 use crate::machine::process::tree::{self, descendants, kill_descendants};
@@ -45,7 +45,7 @@ impl Child {
         launcher: Option<Launcher>,
         trial: &Trial<'_>,
         secrets: Vec<String>,
-        readers: (impl FnMut(&str) + Send + 'static, OnWait),
+        on_line: impl FnMut(&str) + Send + 'static,
     ) -> io::Result<Child> {
         let spawn = move |output: PipeWriter| {
             command
@@ -56,7 +56,7 @@ impl Child {
                 .stderr(output);
             Ok(command.spawn()?.id())
         };
-        Child::start_with(spawn, launcher, trial, secrets, readers)
+        Child::start_with(spawn, launcher, trial, secrets, on_line)
     }
 
     /// Like [`Child::start`]. `spawn` starts a child of this process that writes to the pipe, returns its id, and keeps no copy of the pipe.
@@ -65,13 +65,13 @@ impl Child {
         launcher: Option<Launcher>,
         trial: &Trial<'_>,
         secrets: Vec<String>,
-        readers: (impl FnMut(&str) + Send + 'static, OnWait),
+        on_line: impl FnMut(&str) + Send + 'static,
     ) -> io::Result<Child> {
         let (container, pipe) = launcher.unzip();
         let (reader, writer) = pipe.map_or_else(io::pipe, Ok)?;
         let earlier_oom_kills = kernel_oom_kills();
         // All output counts as progress.
-        let log = Log::start(reader, secrets, trial.outbox.progress_reporter(), readers)?;
+        let log = Log::start(reader, secrets, trial.outbox.progress_reporter(), on_line)?;
         let pid = spawn(writer)?;
         let has_ended = Arc::new(AtomicBool::new(false));
         let (flag, inbox) = (Arc::clone(&has_ended), trial.inbox.clone());

@@ -130,6 +130,11 @@ impl Lines {
         step.values.push((name, scalar.value));
     }
 
+    /// That of the scalars that wait.
+    pub fn oldest_time(&self) -> Option<Duration> {
+        self.steps.iter().map(|step| step.time).min()
+    }
+
     /// The lines that are complete. `is_urgent`: all are.
     pub fn take(&mut self, now: Instant, is_urgent: bool) -> Vec<MetricsLine> {
         let mut lines: Vec<MetricsLine> = self.notes.drain(..).map(Into::into).collect();

@@ -1,15 +1,20 @@
 //! Keeps copies of a program's checkpoint files, which it may overwrite at any time. Each version of a file is copied once.
+//!
+//! If the hook announces the writes of a file, a hard link takes the place of the copy. The program gets a new file before its next write.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::listing::{Files, Listing};
+use super::listing::{Files, Listing, Stamp};
 use super::others::Others;
 use super::ranks;
 use crate::executor::program::folder::{BESIDE, Origin, link_file};
+use crate::executor::program::report::hook::{Change, Write};
+use crate::machine::written::FileId;
 
 /// Number of checkpoints that are saved together, besides the best. Programs refer to earlier ones, but some never delete any.
 const NEWEST_MAX: usize = 3;
@@ -22,6 +27,9 @@ pub(super) struct Copies {
     work: PathBuf,
     folder: PathBuf,
     files: Files,
+    linked: BTreeSet<FileId>,
+    /// Set once a linked file has changed unannounced.
+    avoids_links: bool,
     processes: u32,
 }
 
@@ -31,6 +39,8 @@ impl Copies {
             work,
             folder,
             files: Files::new(),
+            linked: BTreeSet::new(),
+            avoids_links: false,
             processes,
         }
     }
@@ -42,14 +52,14 @@ impl Copies {
     pub fn update(
         &mut self,
         listing: &Listing,
-        checkpoint: &Path,
-        best: Option<&Path>,
+        (checkpoint, best): (&Path, &[&Path]),
         others: &Others,
+        may_link: impl Fn(&Path) -> bool,
     ) -> io::Result<()> {
         let mut chosen = listing.by_age();
         chosen.retain(|path| *path != checkpoint);
         chosen.truncate(NEWEST_MAX - 1);
-        chosen.extend(best.into_iter().chain([checkpoint]));
+        chosen.extend(best.iter().copied().chain([checkpoint]));
         let is_of_rank = |path: &&Path| {
             let mut chosen = chosen.iter();
             chosen.any(|chosen| ranks::compare(chosen, path, self.processes).is_some())
@@ -61,6 +71,8 @@ impl Copies {
         let is_chosen = |path: &Path| chosen.iter().any(|chosen| path.starts_with(chosen));
         for (path, stamp) in self.files.clone() {
             if !is_chosen(&path) || listing.files.get(&path) != Some(&stamp) {
+                let kept = Stamp::of(&fs::metadata(self.folder.join(&path))?);
+                self.avoids_links |= kept.inode == stamp.inode && kept.version() != stamp.version();
                 // Writing into it would change a checkpoint that has a link to it.
                 fs::remove_file(self.folder.join(&path))?;
                 self.files.remove(&path);
@@ -69,12 +81,58 @@ impl Copies {
         for (path, stamp) in &listing.files {
             if is_chosen(path) && !self.files.contains_key(path) {
                 let copy = with_parent(self.folder.join(path))?;
-                others.copy(&self.work, path, &copy)?;
-                File::open(&copy)?.set_modified(SystemTime::UNIX_EPOCH + stamp.modified)?;
+                if !(may_link(path)
+                    && others.owner(path).is_none()
+                    && self.link(path, &copy).unwrap_or(false))
+                {
+                    others.copy(&self.work, path, &copy)?;
+                    File::open(&copy)?.set_modified(SystemTime::UNIX_EPOCH + stamp.modified)?;
+                }
                 self.files.insert(path.clone(), *stamp);
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the file is the trial's alone. Others may write to one behind a symbolic link, or with a further name.
+    fn link(&mut self, path: &Path, to: &Path) -> io::Result<bool> {
+        let from = self.work.canonicalize()?.join(path);
+        let file = fs::metadata(&from)?;
+        let id = (file.dev(), file.ino());
+        if self.avoids_links
+            || from.canonicalize()? != from
+            || (file.nlink() > 1 && !self.linked.contains(&id))
+        {
+            return Ok(false);
+        }
+        fs::hard_link(from, to)?;
+        self.linked.insert(id);
+        Ok(true)
+    }
+
+    /// Must be called before the program writes. The checkpoints keep the bytes of a linked file. If the program gets a copy in its place,
+    /// returns the inode of that copy.
+    ///
+    /// # Errors
+    /// The disk is full.
+    pub fn release(&mut self, write: &Write) -> io::Result<Option<u64>> {
+        let file = matches!(write.change, Change::Replace | Change::Edit)
+            .then(|| fs::metadata(&write.real).ok());
+        let Some(file) = file
+            .flatten()
+            .filter(|file| self.linked.remove(&(file.dev(), file.ino())) && file.nlink() > 1)
+        else {
+            return Ok(None);
+        };
+        let new = self.folder.with_extension("new");
+        if write.change == Change::Edit {
+            fs::copy(&write.real, &new)?;
+            File::open(&new)?.set_modified(file.modified()?)?;
+        } else {
+            File::create(&new)?.set_permissions(file.permissions())?;
+        }
+        fs::rename(new, &write.real)?;
+        Ok((write.change == Change::Edit).then_some(fs::metadata(&write.real)?.ino()))
     }
 
     pub fn files(&self) -> &Files {
@@ -123,7 +181,6 @@ impl Copies {
             })?;
             link_file(&self.folder.join(path), &link)?;
         }
-        origin.write(&folder.join(BESIDE))?;
         Ok(saved)
     }
 }

@@ -48,6 +48,11 @@ pub(super) struct Listing {
 }
 
 impl Stamp {
+    /// All that a new link or name leaves as it is.
+    pub fn version(&self) -> (u64, u64, Duration) {
+        (self.inode, self.bytes, self.modified)
+    }
+
     /// For a file on NFS that is being written.
     fn preliminary(path: &Path) -> Option<Stamp> {
         let file = written::cached(path)?;
@@ -99,12 +104,8 @@ impl Listing {
         let mut listing = Listing::default();
         // The program may save meanwhile. With the checkpoints last, a file such as `latest` is never listed without the one that it names.
         for (i, pattern) in patterns.iter().enumerate().rev() {
-            let parts: Vec<&str> = pattern
-                .split('/')
-                .filter(|part| !["", "."].contains(part))
-                .collect();
             let mut found = BTreeSet::new();
-            find(work, PathBuf::new(), &parts, &mut found);
+            find(work, PathBuf::new(), &parts_of(pattern), &mut found);
             for path in &found {
                 add_files(work, path, &open, &mut listing)?;
             }
@@ -116,6 +117,11 @@ impl Listing {
             }
         }
         Ok(listing)
+    }
+
+    pub fn remove(&mut self, checkpoint: &Path) {
+        self.checkpoints.remove(checkpoint);
+        self.files.retain(|path, _| !path.starts_with(checkpoint));
     }
 
     /// The checkpoint with the latest change since `earlier`.
@@ -179,6 +185,32 @@ impl Listing {
     }
 }
 
+fn parts_of(pattern: &str) -> Vec<&str> {
+    Vec::from_iter(pattern.split('/').filter(|part| !["", "."].contains(part)))
+}
+
+/// Whether a wildcard leaves out a name, because it is that of a temporary file.
+fn is_draft(part: &str, name: &str) -> bool {
+    (name.starts_with('.') && !part.starts_with('.')) || name.contains(".orbax-checkpoint-tmp")
+}
+
+/// The match of a pattern that is this path or contains it. The path need not exist.
+pub(super) fn checkpoint_above<'a>(pattern: &str, path: &'a Path) -> Option<&'a Path> {
+    fn matches(parts: &[&str], names: &[&str]) -> bool {
+        let fits = |part: &str, name: &str| {
+            part == name || (glob::matches(part, name) && !is_draft(part, name))
+        };
+        match (parts, names) {
+            (["**", rest @ ..], _) if matches(rest, names) => true,
+            (["**", ..], [name, below @ ..]) => fits("*", name) && matches(parts, below),
+            ([part, rest @ ..], [name, below @ ..]) => fits(part, name) && matches(rest, below),
+            _ => parts.is_empty() && names.is_empty(),
+        }
+    }
+    path.ancestors()
+        .find(|above| matches(&parts_of(pattern), &parts_of(&above.to_string_lossy())))
+}
+
 /// Adds the paths below `path` that match the rest of a pattern.
 fn find(work: &Path, path: PathBuf, parts: &[&str], found: &mut BTreeSet<PathBuf>) {
     let Some((part, rest)) = parts.split_first() else {
@@ -197,8 +229,7 @@ fn find(work: &Path, path: PathBuf, parts: &[&str], found: &mut BTreeSet<PathBuf
     {
         let name = entry.file_name();
         let text = name.to_string_lossy();
-        // Temporary files are often hidden.
-        if text.starts_with('.') && !part.starts_with('.') {
+        if is_draft(part, &text) {
             continue;
         }
         if *part != "**" {

@@ -6,15 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
 use bonfire_domain::spec::Program;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::listing::{Files, Listing, Stamp};
-use super::processes;
+use super::{processes, start_hook};
 use crate::executor::program::folder::Folder;
+use crate::executor::program::report::hook::{Hook, Record, now};
 use crate::executor::program::team::link::{decode, encode};
 use crate::executor::program::team::{Handle, Service};
 use crate::executor::trial::Trial;
@@ -27,6 +29,9 @@ const PIECE_BYTES: u64 = 4 << 20;
 #[derive(Serialize, Deserialize)]
 enum Question {
     /// Which files have they written? `None` if the answer is the last one, else it comes with their time.
+    ///
+    /// A flag follows the question. If it is set, the earlier records of their hook are handled, and new ones follow the answer. Workers of
+    /// earlier releases neither send nor read what follows.
     List,
     /// Does one of their processes have a matching file open for writing?
     Writers,
@@ -56,7 +61,14 @@ pub fn serve(
 ) -> io::Result<Service> {
     let (patterns, spool) = (program.checkpoint_files.clone(), trial.begin.spool.clone());
     let restored = owns_folder.then(|| Listing::read(&folder.work, &patterns));
+    let (sender, records) = channel();
+    // Fails only after the first member has left. The script then goes on.
+    let hook = start_hook(trial, program, (&folder.work, &[]), move |record| {
+        drop(sender.send(record))
+    });
     let member = Member {
+        hook: hook.map(|hook| (hook, records)),
+        sent: Vec::new(),
         rank: trial.id().attempt.member().into(),
         spool: spool.clone(),
         work: folder.work.clone(),
@@ -73,6 +85,9 @@ pub fn serve(
 
 /// A member other than the first one.
 struct Member {
+    hook: Option<(Hook, Receiver<Record>)>,
+    /// The records that the first member is handling.
+    sent: Vec<Record>,
     rank: usize,
     spool: PathBuf,
     work: PathBuf,
@@ -95,7 +110,11 @@ impl Member {
             encode(&result.map_err(|error| error.to_string()))
         }
         Box::new(move |question| match decode(question)?.0 {
-            Question::List => answer(self.list()),
+            Question::List => Ok([
+                answer(self.list())?,
+                self.records(decode::<Question>(question)?.1)?,
+            ]
+            .concat()),
             Question::Writers => answer(self.has_writers()),
             Question::Saved(files) => {
                 self.note_saved(&files);
@@ -115,6 +134,15 @@ impl Member {
             }
             Question::Read { .. } => answer(Ok(false)),
         })
+    }
+
+    fn records(&mut self, flag: &[u8]) -> io::Result<Vec<u8>> {
+        let Some((hook, records)) = self.hook.as_ref().filter(|_| flag != [0]) else {
+            return Ok(Vec::new());
+        };
+        hook.catch_up();
+        self.sent = records.try_iter().collect();
+        encode(&(&self.sent, now()))
     }
 
     fn list(&mut self) -> io::Result<Option<(Listing, Duration)>> {
@@ -147,11 +175,10 @@ impl Member {
     }
 
     fn note_saved(&self, files: &Files) {
-        let version = |stamp: &Stamp| (stamp.inode, stamp.bytes, stamp.modified);
         for (path, saved) in files.iter().filter(|_| self.restored.is_some()) {
             let path = self.work.join(path);
             let file = std::fs::metadata(&path);
-            if file.is_ok_and(|file| version(&Stamp::of(&file)) == version(saved)) {
+            if file.is_ok_and(|file| Stamp::of(&file).version() == saved.version()) {
                 note_source(&self.spool, &path);
                 note_saved(&self.spool, &path, None);
             }
@@ -192,7 +219,7 @@ impl Others {
         if self.team.is_none() {
             return Ok(false);
         }
-        self.renew()?;
+        self.renew(None)?;
         let own = all.files.iter();
         let own = own.filter(|(path, stamp)| self.restored.get(*path) != Some(*stamp));
         let theirs = self.written.iter();
@@ -222,13 +249,28 @@ impl Others {
     }
 
     /// After a member has left, its last answer stays, so that a checkpoint that is already copied can still count.
-    fn renew(&mut self) -> io::Result<()> {
-        let Some(answers) = self.ask(&Question::List)? else {
+    ///
+    /// - `records`: gets the new records of their hooks. The scripts that wait for earlier ones go on.
+    pub fn renew(&mut self, mut records: Option<&mut Vec<Record>>) -> io::Result<()> {
+        let Some(answers) = self.ask(&(Question::List, records.is_some()))? else {
             return Ok(());
         };
         // An answer is not repeated, so the error of one member must not hide those of the others.
         let mut result = Ok(());
         for (rank, answer) in (1..).zip(answers) {
+            let rest = decode::<Result<Option<(Listing, Duration)>, String>>(&answer)?.1;
+            if let (Some(records), Ok(((new, their_time), _))) =
+                (&mut records, decode::<(Vec<Record>, Duration)>(rest))
+            {
+                let own_time = now();
+                records.extend(new.into_iter().map(|mut record| {
+                    record.author.process.0 = rank;
+                    for time in [&mut record.time, &mut record.author.began] {
+                        *time = own_time.saturating_sub(their_time.saturating_sub(*time));
+                    }
+                    record
+                }));
+            }
             match read_answer::<Option<(Listing, Duration)>>(rank, &answer) {
                 Ok((Some((listing, their_time)), _)) => {
                     let (old, old_times) = self.written.remove(&rank).unwrap_or_default();
@@ -290,7 +332,7 @@ impl Others {
     }
 
     /// The member that has a file, unless that is the first one.
-    fn owner(&self, path: &Path) -> Option<usize> {
+    pub fn owner(&self, path: &Path) -> Option<usize> {
         self.owners.get(path).copied().filter(|rank| *rank > 0)
     }
 
@@ -328,7 +370,7 @@ impl Others {
         }
     }
 
-    fn ask(&self, question: &Question) -> io::Result<Option<Vec<Vec<u8>>>> {
+    fn ask(&self, question: &impl Serialize) -> io::Result<Option<Vec<Vec<u8>>>> {
         let (team, question) = (self.team.as_ref(), encode(question)?);
         Ok(team.and_then(|team| team.ask(question)))
     }
@@ -351,10 +393,6 @@ fn read(path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
     Ok(piece)
 }
 
-fn now() -> Duration {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -365,6 +403,8 @@ mod tests {
         let (path, patterns) = (work.path().join("a.pt"), vec!["a.pt".to_owned()]);
         std::fs::write(&path, "restored").unwrap();
         let mut member = Member {
+            hook: None,
+            sent: Vec::new(),
             rank: 1,
             spool: work.path().to_owned(),
             work: work.path().to_owned(),

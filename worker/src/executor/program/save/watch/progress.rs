@@ -1,23 +1,29 @@
-//! Decides when a checkpoint that a program writes by itself is complete, and to which evaluation it belongs. No I/O.
+//! Decides when a checkpoint that a program writes by itself is complete. No I/O.
 //!
 //! That its files are closed proves nothing: a folder is written file by file, and an exception closes a file, too. So a copy only counts
 //! once the program has gone on. See docs/contributing/decisions/0033-checkpoints-count-when-the-program-goes-on.md.
 
 mod delays;
 mod further;
+mod pairs;
 mod save;
 mod sizes;
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use self::delays::LATE_FILE_MAX;
 use self::further::Further;
+use self::pairs::Ended;
 use self::save::{CopyState, Save};
 use self::sizes::{Sizes, look_finished, sizes};
-use super::evaluations::{Doubt, Evaluation, Evaluations, Place};
 use super::listing::{Files, Listing};
+use super::pairing::pair;
 use super::ranks::{self, Ranks};
+use super::timeline::{Evaluation, Moment, Timeline};
+use super::writes::Told;
 
 /// A checkpoint that looks finished is complete if nothing has changed for this long.
 const QUIET: Duration = Duration::from_secs(5);
@@ -33,8 +39,7 @@ const RANK_DELAY_MAX: Duration = Duration::from_millis(250);
 #[derive(Debug, PartialEq)]
 pub(super) struct Complete {
     pub path: PathBuf,
-    pub place: Place,
-    pub start: Duration,
+    pub moment: Moment,
 }
 
 /// Follows the saves of a program. All times are counted from 1970.
@@ -48,11 +53,12 @@ pub(super) struct Progress {
     last_sizes: Option<Sizes>,
     /// When the last complete save began and ended.
     last_times: Option<Range<Duration>>,
-    /// Whether a checkpoint has had [`Doubt::MayBeEarlier`].
-    has_assumed_order: bool,
     is_hurried: bool,
-    doubtful: Option<(Complete, Range<Duration>)>,
-    evaluations: Evaluations,
+    pub timeline: Timeline,
+    /// Set while the hook announces the writes of the pending save. No change of the files ends that save.
+    pub told: Option<Told>,
+    /// The saves that wait for their place.
+    ended: VecDeque<Ended>,
     further: Further,
     /// Whether a pattern of further files matches nothing.
     lacks_further: bool,
@@ -70,17 +76,16 @@ pub(super) struct Progress {
 impl Progress {
     /// - `files`: those that exist before the program starts.
     /// - `restored`: the checkpoint among them from which it continues, and all its parts.
-    /// - `has_objective`: whether evaluations can be expected.
     pub fn new(
         files: Files,
         restored: Option<(&Path, &[PathBuf])>,
-        has_objective: bool,
+        timeline: Timeline,
     ) -> Progress {
         Progress {
             last_sizes: restored.map(|(path, parts)| sizes(&Files::new(), &files, path, parts)),
             before: files.clone(),
             current: files,
-            evaluations: Evaluations::new(has_objective),
+            timeline,
             ..Progress::default()
         }
     }
@@ -89,28 +94,9 @@ impl Progress {
         Progress { processes, ..self }
     }
 
-    /// `time`: when the program is started.
-    pub fn with_start(mut self, time: Duration) -> Progress {
-        self.evaluations.set_start(time);
-        self
-    }
-
     /// Must be called when there is an order to end the program.
     pub fn hurry(&mut self) {
         self.is_hurried = true;
-    }
-
-    /// Whether checkpoints have got the value after them, and the end of the program has not shown that this is right.
-    pub fn is_order_unclear(&self, is_clean: bool) -> bool {
-        self.has_assumed_order && !self.is_order_shown(is_clean)
-    }
-
-    /// Whether the end of the program has shown that it is right to give checkpoints the value after them.
-    pub fn is_order_shown(&self, is_clean: bool) -> bool {
-        self.has_assumed_order
-            && is_clean
-            && !self.is_signalled
-            && self.evaluations.ends_with_value()
     }
 
     /// The files, such as `best.pt`, that have changed since the last checkpoint and are no part of the pending one.
@@ -139,17 +125,7 @@ impl Progress {
 
     pub fn add_evaluation(&mut self, evaluation: Evaluation) {
         self.further.add_value(evaluation.time);
-        self.evaluations.add(evaluation);
-    }
-
-    /// This process did not run at these times, or did not read the output.
-    pub fn add_stall(&mut self, stall: Range<Duration>) {
-        self.evaluations.add_stall(stall);
-    }
-
-    /// The program has printed a new epoch or step.
-    pub fn add_move(&mut self, time: Duration) {
-        self.evaluations.add_move(time);
+        self.timeline.add_evaluation(evaluation);
     }
 
     /// Must be called when the program gets a signal.
@@ -165,14 +141,23 @@ impl Progress {
         self.save.as_ref().map(|save| save.path.as_path())
     }
 
-    /// Whether these files show the next save, although the pending one usually gets a value first.
-    pub fn ends_before_its_value(&self, listing: &Listing) -> bool {
-        let save = self.save.as_ref();
-        let save = save.filter(|save| self.evaluations.awaits_value(save.start));
-        let is_old = |save: &Save| {
-            save.copy == CopyState::Checked && self.last_look > save.seen + REWRITE_PAUSE_MIN
-        };
-        save.is_some_and(is_old) && listing.newest_changed(&self.current).is_some()
+    /// The files that the pending save has written.
+    pub fn written(&self) -> impl Iterator<Item = &PathBuf> {
+        let is_own = |path: &Path| self.save.as_ref().is_some_and(|save| save.has(path));
+        self.current
+            .keys()
+            .filter(move |path| is_own(path) && self.before.get(*path) != self.current.get(*path))
+    }
+
+    /// Whether the pending save is like the one before. Only a signal casts doubt on the first one.
+    pub fn may_be_whole(&self) -> bool {
+        self.save.as_ref().is_some_and(|save| {
+            if self.knows_size() {
+                self.looks_finished(save)
+            } else {
+                !save.is_interrupted
+            }
+        })
     }
 
     /// Whether the last look has found a change of the pending checkpoint.
@@ -230,11 +215,6 @@ impl Progress {
         complete
     }
 
-    /// A checkpoint that the last look has found overwritten. It was complete if a value from these times is still on its way.
-    pub fn take_doubtful(&mut self) -> Option<(Complete, Range<Duration>)> {
-        self.doubtful.take()
-    }
-
     /// Whether there is an earlier checkpoint to compare with.
     pub fn knows_size(&self) -> bool {
         self.last_sizes.is_some()
@@ -248,20 +228,23 @@ impl Progress {
             .filter(|save| save.copy == CopyState::Checked)?;
         // The handler of a signal may end the program at any point, also with exit code 0.
         let is_smaller = self.last_sizes.is_some() && !self.looks_finished(save);
+        // A thread that is a daemon ends with the program.
+        if self.told.is_some_and(|told| told.is_unfinished)
+            && !(may_count && self.knows_size() && !is_smaller)
+        {
+            return None;
+        }
         let may_be_cut = !may_count || save.is_interrupted || (self.is_signalled && is_smaller);
         // An error of the program may be what has closed the file. An order to end, as at a limit, has come later.
         // But a trial that continued from it would never report a value that is still to come.
-        let may_use = self.is_hurried && !self.evaluations.awaits_value(save.start);
+        let may_use = self.is_hurried && !self.timeline.awaits_value(save.start);
         let is_whole =
             (save.is_settled && !self.is_validating(save)) || (save.was_whole && may_use);
         if may_be_cut && !is_whole {
             return None;
         }
-        let place = self
-            .evaluations
-            .final_place(save.start, save.end, Duration::MAX);
         let earlier_parts = self.last_parts.clone();
-        let mut complete = self.complete(place)?;
+        let mut complete = self.complete(None)?;
         // One process may have written its last part long after the others.
         let is_missing = |part: &PathBuf| {
             ranks::compare(&complete.path, part, self.processes) == Some(Ranks::Named)
@@ -294,10 +277,30 @@ impl Progress {
         let save = self.save.as_mut()?;
         save.is_settled |= looks_whole && quiet >= needed;
         save.was_whole |= looks_whole && self.last_sizes.is_some();
-        let (start, end, is_settled) = (save.start, save.end, save.is_settled);
-        let place = self.evaluations.place(start, end, end + quiet)?;
-        if is_settled || self.evaluations.has_gone_on(&place, end) {
-            return self.complete(place);
+        let (save, moment) = (self.save.as_ref()?, self.moment()?);
+        let mut is_settled = save.is_settled;
+        if let Some(told) = self.told {
+            let lacks_part = save.parts.len() < self.last_parts.len();
+            let may_grow = told.may_grow && !told.is_over && !self.looks_finished(save);
+            if told.is_unfinished || may_grow || (lacks_part && self.is_signalled) {
+                return None;
+            }
+            if told.is_over || (told.has_stepped && !lacks_part) {
+                return self.complete(None);
+            }
+            // The next step will tell, unless the training is over.
+            is_settled &= self.timeline.step_count() == 0
+                || told.may_grow
+                || self.is_hurried
+                || quiet >= LATE_FILE_MAX;
+        }
+        // Further files may follow the validation, so the value is awaited first.
+        let own = pair(&self.timeline, moment, None, now).filter(|_| self.ended.is_empty())?;
+        // With steps, a further value may still belong to the same weights.
+        let awaits_step =
+            self.told.is_some_and(|told| !told.may_grow) && self.timeline.step_count() > 0;
+        if is_settled || (!awaits_step && self.timeline.has_gone_on(&own.place, moment.end)) {
+            return self.complete(None);
         }
         None
     }
@@ -309,7 +312,7 @@ impl Progress {
         now: Duration,
         is_prefix: impl Fn(&Path) -> bool,
     ) -> Option<Complete> {
-        let save = self.save.as_ref()?;
+        let save = self.save.as_ref().filter(|_| self.told.is_none())?;
         let is_written = |path: &Path| self.before.get(path) != self.current.get(path);
         let mut files = listing.files.iter().filter(|(path, _)| save.has(path));
         let grows = files.any(|(path, new)| match self.current.get(path) {
@@ -340,7 +343,7 @@ impl Progress {
             Some(Ranks::Named) => true,
             // With a value between them, these are the checkpoints of the first epochs.
             Some(Ranks::Possible) => {
-                !self.evaluations.has_any_after(save.start)
+                !self.timeline.has_any_after(save.start)
                     || now.saturating_sub(save.end) < RANK_DELAY_MAX
             }
             None => false,
@@ -360,29 +363,15 @@ impl Progress {
         let is_certain = has_other
             || self.last_times.as_ref().is_some_and(has_lasted)
             || lifetime >= REWRITE_PAUSE_MIN
-            || self.evaluations.has_any_after(save.start)
+            || self.timeline.has_any_after(save.start)
             || self.looks_finished(save);
         // One process may train on and save alone after the others have been ended.
         let lacks_part = self.is_signalled && save.parts.len() < self.last_parts.len();
         let is_copied = save.copy == CopyState::Checked || save.intact.is_some();
         if is_copied && was_watched && !lacks_part {
-            let place = self.evaluations.final_place(
-                save.start,
-                save.end,
-                self.last_look.max(save.end + lifetime),
-            );
-            let end = save.end;
-            let complete = self.complete(place)?;
-            if is_certain {
-                return Some(complete);
-            }
-            if let Place::At(own) = place {
-                self.doubtful = Some((complete, own.time.max(end)..now));
-            }
-            return None;
+            return self.complete((!is_certain).then_some(now));
         }
-        self.save = None;
-        self.before.clone_from(&self.current);
+        self.skip(self.moment());
         None
     }
 
@@ -423,15 +412,10 @@ impl Progress {
         let seen_empty = earlier.as_ref().map(|save| save.start);
         let first = times.clone().chain(created).chain(seen_empty).min();
         let start = timed.map(|save| save.start).or(first).unwrap_or(now);
-        let first_file = times.clone().min().unwrap_or(now);
-        self.evaluations.set_first_file(first_file);
         let own = times.max().unwrap_or(now);
         let any = self.current.values().map(|stamp| stamp.changed).max();
         let next_end = |save: &Save| save.next_end(own, any.unwrap_or(own));
         let (end, has_paused) = timed.map_or((own, false), next_end);
-        if has_times {
-            self.evaluations.add_save(start..end);
-        }
         let parts: Vec<PathBuf> = parts.iter().map(|part| part.to_path_buf()).collect();
         let is_interrupted = earlier.as_ref().is_some_and(|save| save.is_interrupted);
         let same = earlier.filter(|save| save.parts == parts);
@@ -459,21 +443,27 @@ impl Progress {
         sizes(&self.before, &self.current, &save.path, &save.parts)
     }
 
-    fn complete(&mut self, place: Place) -> Option<Complete> {
-        let save = self.save.take()?;
+    /// `overwritten`: see [`Ended`].
+    fn complete(&mut self, overwritten: Option<Duration>) -> Option<Complete> {
+        let (moment, save) = (self.moment()?, self.save.take()?);
         self.last_sizes = Some(self.sizes(&save));
-        self.learn(&save, place);
-        let (path, start) = (save.path, save.start);
+        if !self.has_trained {
+            self.further.add_first_delay();
+        }
+        self.ended.push_back(Ended {
+            moment,
+            is_copied: true,
+            overwritten,
+        });
         self.last_parts = save.parts;
-        self.last_times = Some(start..save.end);
-        self.has_assumed_order |=
-            matches!(place, Place::At(own) if own.doubt == Some(Doubt::MayBeEarlier));
+        self.last_times = Some(save.start..save.end);
         self.before.clone_from(&self.current);
-        Some(Complete { path, place, start })
+        Some(Complete {
+            path: save.path,
+            moment,
+        })
     }
 }
 
-#[cfg(test)]
-mod late_tests;
 #[cfg(test)]
 mod tests;

@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
-use super::super::evaluations::Place;
+use super::super::pairing::Place;
 use super::super::ranks;
+use super::super::timeline::Moment;
 use super::Progress;
 use super::save::Save;
 use crate::executor::program::folder::Delays;
 
 /// How long a checkpoint waits for the part of another process, or for a further file, that has not been begun.
-const LATE_FILE_MAX: Duration = Duration::from_secs(60);
+pub(super) const LATE_FILE_MAX: Duration = Duration::from_secs(60);
 /// The first checkpoint waits up to this many times as long as the program has taken to reach it, and at most `LATE_FILE_MAX`.
 const FIRST_WAIT_FACTOR: u32 = 10;
 
@@ -57,12 +58,12 @@ impl Progress {
     /// Whether the program seems to validate what it has saved, as it did before.
     pub(super) fn is_validating(&self, save: &Save) -> bool {
         let is_due = |usual| self.last_look < save.seen + usual * 2;
-        self.validation.is_some_and(is_due) && !self.evaluations.has_any_after(save.start)
+        self.validation.is_some_and(is_due) && !self.timeline.has_any_after(save.start)
     }
 
     /// Whether this is the first checkpoint, and its value may still come.
     fn may_validate_first(&self, save: &Save) -> bool {
-        !self.has_trained && self.evaluations.may_report_first(save.end)
+        !self.has_trained && self.timeline.may_report_first(save.end)
     }
 
     /// For how long after its last change more files are expected.
@@ -82,19 +83,16 @@ impl Progress {
     }
 
     fn first_wait(&self, save: &Save) -> Duration {
-        let lead = save.start.saturating_sub(self.evaluations.started());
+        let lead = save.start.saturating_sub(self.timeline.started);
         lead.saturating_mul(FIRST_WAIT_FACTOR).min(LATE_FILE_MAX)
     }
 
     /// Must be called for each complete checkpoint.
-    pub(super) fn learn(&mut self, save: &Save, place: Place) {
+    pub(super) fn learn(&mut self, save: Moment, place: Place) {
         // A checkpoint between two evaluations says nothing about the validation at the end of an epoch.
         if let Place::At(own) = place {
             self.validation = own.time.checked_sub(save.end);
             self.knows_delays = true;
-            if !self.has_trained {
-                self.further.add_first_delay();
-            }
         }
         self.has_trained |= place != Place::Start;
     }

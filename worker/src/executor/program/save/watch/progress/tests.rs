@@ -1,4 +1,5 @@
 use super::super::listing::Stamp;
+use super::super::pairing::Place;
 use super::*;
 use crate::executor::trial::Position;
 
@@ -10,27 +11,40 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 /// `epoch` a printed epoch, a number waits for so many milliseconds, `blind` lets a second pass without a look, `signal` is SIGTERM, and `exit` an end with
 /// exit code 0, `crash` another one. `start` is the start of the program, `hurry` the order to stop, and `late` a value from 150 ms ago.
 /// `best` is a further file. `restored` makes the files so far the checkpoint from which the program continues. `open` and `closed` say whether
-/// a file is open for writing. `stale` lists the files now for the next look. `stalled` says that the last 1.2 s were a stall.
+/// a file is open for writing. `stale` lists the files now for the next look.
 #[track_caller]
 pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
-    let mut progress = Progress::new(Files::new(), None, true).with_processes(2);
+    let timeline = || {
+        let mut timeline = Timeline::default();
+        (timeline.has_objective, timeline.read_until) = (true, Duration::MAX);
+        timeline
+    };
+    let mut progress = Progress::new(Files::new(), None, timeline()).with_processes(2);
     let mut files = Files::new();
     let mut now = Duration::from_secs(1_000);
     let (mut step, mut epoch, mut appended) = (0, 0, false);
     let (mut is_open, mut stale) = (false, None);
     let (mut copy, mut found) = (Vec::new(), Vec::new());
-    let mut held: Option<(String, Range<Duration>)> = None;
-    let show = |complete: Complete, copy: &[u64]| {
-        let place = match complete.place {
-            Place::At(at) if at.doubt == Some(Doubt::MayBeLater) => {
-                format!("assumed at {}", at.position.step)
-            }
-            Place::At(at) if at.value.is_some() => format!("at {}", at.position.step),
-            Place::At(at) => format!("near {}", at.position.step),
-            Place::After(step) => format!("after {}", step.unwrap_or(0)),
-            Place::Start => "untrained".to_owned(),
-        };
-        format!("{} {copy:?} {place}", complete.path.display())
+    let mut waiting = Vec::new();
+    let mut show = |progress: &mut Progress, complete: Option<Complete>, copy: &[u64], now| {
+        waiting.extend(complete.map(|complete| {
+            (
+                complete.moment,
+                format!("{} {copy:?}", complete.path.display()),
+            )
+        }));
+        while let Some((moment, pair)) = progress.take_pair(now) {
+            let place = pair.map(|pair| match pair.place {
+                Place::At(at) => format!("at {}", at.position.step),
+                Place::After(step) => format!("after {}", step.unwrap_or(0)),
+                Place::Start => "untrained".to_owned(),
+            });
+            let own = waiting.iter().find(|own| own.0 == moment);
+            found.extend(
+                own.zip(place)
+                    .map(|(own, place)| format!("{} {place}", own.1)),
+            );
+        }
     };
     for word in story.split_whitespace() {
         now += Duration::from_millis(1);
@@ -52,10 +66,6 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
             files.get_mut(Path::new(name)).unwrap().bytes = 0;
         } else if ["value", "again", "late"].contains(&word) {
             let time = now.saturating_sub(Duration::from_millis(150) * u32::from(word == "late"));
-            found.extend(
-                held.take_if(|held| held.1.contains(&time))
-                    .map(|held| held.0),
-            );
             step += 1;
             epoch += u64::from(word != "again");
             progress.add_evaluation(Evaluation {
@@ -70,21 +80,19 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
                 is_repeat: word == "again",
                 is_at_rung: false,
                 is_after_rung: false,
-                doubt: None,
+                may_be_late: true,
             });
         } else if word == "epoch" {
-            progress.add_move(now);
+            progress.timeline.add_heading(now);
         } else if word == "blind" {
             now += Duration::from_secs(1);
-        } else if word == "stalled" {
-            progress.add_stall(now.saturating_sub(Duration::from_millis(1_200))..now);
         } else if word == "signal" {
             progress.interrupt();
         } else if word == "start" {
-            progress = progress.with_start(now);
+            progress.timeline.started = now;
         } else if word == "restored" {
             let parts: Vec<PathBuf> = files.keys().cloned().collect();
-            progress = Progress::new(files.clone(), Some((&parts[0], &parts)), true)
+            progress = Progress::new(files.clone(), Some((&parts[0], &parts)), timeline())
                 .with_processes(2)
                 .with_delays(progress.delays());
         } else if word == "open" || word == "closed" {
@@ -94,11 +102,8 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
         } else if word == "hurry" {
             progress.hurry();
         } else if word == "exit" || word == "crash" {
-            found.extend(
-                progress
-                    .finish(word == "exit")
-                    .map(|complete| show(complete, &copy)),
-            );
+            let complete = progress.finish(word == "exit");
+            show(&mut progress, complete, &copy, Duration::MAX);
         } else {
             let tops = files.keys().filter(|path| !path.ends_with("best"));
             let tops = tops.map(|path| path.iter().take(1).collect());
@@ -111,10 +116,7 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
             let end = now + Duration::from_millis(word.parse().unwrap());
             while now < end {
                 let complete = progress.look(&listing, now, |_| appended, true);
-                found.extend(complete.map(|complete| show(complete, &copy)));
-                if let Some((complete, times)) = progress.take_doubtful() {
-                    held = Some((show(complete, &copy), times));
-                }
+                show(&mut progress, complete, &copy, now);
                 if let Some(path) = progress.to_copy().filter(|_| !is_open) {
                     let files = files.iter().filter(|(file, _)| file.starts_with(path));
                     copy = files.map(|(_, stamp)| stamp.bytes).collect();
@@ -124,6 +126,7 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
             }
         }
     }
+    show(&mut progress, None, &copy, Duration::MAX);
     assert_eq!(found, expected, "{story}");
     progress
 }
@@ -141,10 +144,7 @@ fn a_checkpoint_belongs_to_the_evaluation_before_or_after_it() {
 fn a_checkpoint_has_a_later_value_only_if_the_program_saves_first() {
     let twice = |epoch: &str| format!("{epoch} {epoch} 100 exit");
     let expected = ["a [5] at 1", "a [5] at 2"];
-    check(
-        &twice("400 value 7000 a=5"),
-        &["a [5] assumed at 1", "a [5] at 2"],
-    );
+    check(&twice("400 value 7000 a=5"), &["a [5] at 1", "a [5] at 2"]);
     check(&twice("epoch 400 value 7000 a=5"), &expected);
     check(&twice("7000 a=5 400 value"), &expected);
     // It evaluates before it trains, too.
@@ -170,7 +170,7 @@ fn a_checkpoint_before_a_running_mean_has_its_last_value() {
     // The mean is one of the training.
     let story = "value 900 again 900 again 200 a=5 100 value 900 again 100 exit";
     check(story, &["a [5] at 3"]);
-    check(&format!("a=5 100 {story}"), &["a [5] at 3", "a [5] near 5"]);
+    check(&format!("a=5 100 {story}"), &["a [5] at 3", "a [5] at 5"]);
 }
 
 #[test]
@@ -192,11 +192,7 @@ fn a_checkpoint_from_before_the_training_does_not_shift_the_values() {
     let epochs = "400 value 7000 a=5 400 value 7000 a=5 100 exit";
     check(
         &format!("start 100 a=5 {epochs}"),
-        &[
-            "a [5] untrained",
-            "a [5] assumed at 1",
-            "a [5] assumed at 2",
-        ],
+        &["a [5] untrained", "a [5] at 1", "a [5] at 2"],
     );
     check(
         "start 9000 a=5 500 epoch 900 value a=5 100 exit",
@@ -206,20 +202,6 @@ fn a_checkpoint_from_before_the_training_does_not_shift_the_values() {
         "start 100 a=5 2000 a=5 400 value 2000 a=5 400 value 100 exit",
         &["a [5] untrained", "a [5] at 1", "a [5] at 2"],
     );
-}
-
-#[test]
-fn only_the_end_shows_that_a_late_first_save_was_after_an_epoch() {
-    let is_unclear = |story: &str, expected: &[&str]| check(story, expected).is_order_unclear(true);
-    let story = "start 3000 a=5 400 value 3000 a=5 400 value 3000";
-    let expected = ["a [5] at 1", "a [5] at 2", "a [5] assumed at 2"];
-    assert!(!is_unclear(&format!("{story} exit"), &expected[..2]));
-    assert!(is_unclear(&format!("{story} a=5 100 exit"), &expected));
-    assert!(is_unclear(&format!("{story} signal exit"), &expected[..1]));
-    for epoch in ["epoch 3000 a=5 400 value ", "3000 a=5 value "] {
-        let story = format!("start {}6000 signal exit", epoch.repeat(2));
-        assert!(!is_unclear(&story, &expected[..2]));
-    }
 }
 
 #[test]
@@ -262,14 +244,13 @@ fn a_limit_does_not_cost_a_checkpoint_that_was_closed_and_like_the_one_before() 
 fn a_value_that_comes_while_other_processes_still_save_belongs_to_that_checkpoint() {
     let story = "2000 a/x=1 400 value 1000 a/y=1 ".repeat(2) + "100 exit";
     check(&story, &["a [1, 1] at 1", "a [1, 1] at 2"]);
-    check("a=1 900 value 900 a+1 100 exit", &["a [2] near 1"]);
+    check("a=1 900 value 900 a+1 100 exit", &["a [2] at 1"]);
 }
 
 #[test]
 fn a_validation_may_take_longer_than_the_training() {
     let story = format!("start {}100 exit", "700 a=5 1500 value ".repeat(3));
-    let progress = check(&story, &["a [5] at 1", "a [5] at 2", "a [5] at 3"]);
-    assert!(!progress.is_order_unclear(true));
+    check(&story, &["a [5] at 1", "a [5] at 2", "a [5] at 3"]);
     check("start 700 a=5 9000 value 9000 exit", &["a [5] at 1"]);
 }
 
@@ -430,8 +411,11 @@ fn checkpoints_between_evaluations_get_no_value() {
         "a=5 500 a=5 500 a=5 100",
         &["a [5] after 0", "a [5] after 0"],
     );
-    check("value 900 a=5 500 a=5 100", &["a [5] after 1"]);
-    check("value a=0 900 value 900 a+2 100 exit", &["a [2] near 2"]);
+    check(
+        "value a=5 900 a=5 500 a=5 100",
+        &["a [5] at 1", "a [5] after 1"],
+    );
+    check("value a=0 900 value 900 a+2 100 exit", &["a [2] at 1"]);
 }
 
 #[test]
@@ -454,7 +438,7 @@ fn a_printed_epoch_separates_a_checkpoint_from_an_evaluation() {
     );
     check(
         "epoch value 1000 a=5 epoch 1000 epoch 1000 epoch value 100",
-        &["a [5] near 1"],
+        &["a [5] at 1"],
     );
     check(
         "value 1000 epoch 1000 a=5 1000 epoch value 100 exit",

@@ -1,0 +1,162 @@
+"""The hook in Python: which value a script's own checkpoint has, and how the script continues from it."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from outcomes import grid, warnings_of
+from support.own_checkpoints import commands_in, write_optimizer, write_spec
+from support.paths import BONFIRE, ROOT
+
+# The weights are the number of steps, and the loss is their distance from 2.25. No script takes any time to train.
+HEAD = """import bonfire, json, os, shutil, signal, sys, threading, time
+from concurrent.futures import ThreadPoolExecutor
+from torch.optim.optimizer import step
+w = 0
+def train():
+    global w; step(); w += 1
+def report(): print("loss", abs(w - 2.25))
+def save(weights=None, mode="w", name="last/a"):
+    os.makedirs("last", exist_ok=True)
+    with open(name, mode) as file: file.write(str(weights or w))
+"""
+LOOP = "for _ in range(4): train(); "
+HABITS = {
+    "reports first": f"save()\n{LOOP}report(); save()",
+    "saves first": f"report()\n{LOOP}save(); report()",
+    "logs": f"{LOOP}save(); bonfire.log(loss=abs(w - 2.25))",
+    "saves between": f"{LOOP}w % 2 or report(); save()",
+    "summary": f"{LOOP}report(); save()\nprint('loss 7')",
+    "reloads": f"{LOOP}report(); save()\nsave(1)",
+    "deletes": "for _ in range(2): train(); save(); report()\nshutil.rmtree('last')",
+    "edits": f"save()\n{LOOP}report(); save(mode='r+')",
+    "reuses a file": f"save()\n{LOOP}report(); os.rename('last/a', 'b'); save(name='b'); os.rename('b', 'last/a')",
+    "pool": f"pool = ThreadPoolExecutor(1)\n{LOOP}report(); pool.submit(lambda w=w: (time.sleep(0.1), save(w)))",
+    "thread": "for _ in range(2): train(); train(); report(); save(); "
+    "t = threading.Timer(0.2, save, [w, 'w', 'last/b']); t.start(); train(); t.join()",
+    "stalled worker": f"{LOOP}os.system(f'kill -STOP {{os.getppid()}}; (sleep 0.2; kill -CONT {{os.getppid()}}) &'); "
+    "report(); save()",
+}
+
+
+def write_project(folder, script, cases=("any",), **settings):
+    write_optimizer(folder)
+    (folder / "train.py").write_text(HEAD + script)
+    settings = {"checkpoint": {"files": "last", "keep": {"last": 99}}, "metrics": {"loss": r"loss (\S+)"}, **settings}
+    write_spec(folder, command=[sys.executable, "train.py", "{case}"], search=grid(case=list(cases)), **settings)
+
+
+def shown(folder, trial="last/0"):
+    return json.loads(commands_in(folder)("trial", "show", trial, "-o", "json"))
+
+
+def exported(folder, checkpoint):
+    path = folder / checkpoint.replace("/", "-")
+    if not path.exists():
+        commands_in(folder)("checkpoint", "export", checkpoint, path)
+    return [int(file.read_text()) for file in path.iterdir()]
+
+
+def test_each_checkpoint_has_the_value_of_its_weights(tmp_path):
+    write_project(tmp_path, f"exec({HABITS!r}[sys.argv[1]])", HABITS)
+    assert not [topic for topic in warnings_of(tmp_path, "run", "tune.yaml", "--slots=4") if "checkpoint" in topic]
+    for number, habit in enumerate(HABITS):
+        valued = [one for one in shown(tmp_path, f"last/{number}")["checkpoints"] if one["value"] is not None]
+        best = min(valued, key=lambda one: one["value"])
+        assert best["value"] == 0.25, habit
+        for one in (best, valued[-1]):
+            losses = [abs(weights - 2.25) for weights in exported(tmp_path, one["checkpoint"])]
+            assert losses == [one["value"]] * (2 if habit == "thread" else 1), habit
+
+
+def test_saves_that_never_meet_a_value_are_stored_with_a_warning(tmp_path):
+    write_project(tmp_path, "for _ in range(12): train(); report() if w % 4 else save()")
+    assert "checkpoint-order" in warnings_of(tmp_path, "run", "tune.yaml")
+    assert [one["value"] for one in shown(tmp_path)["checkpoints"]] == [None] * 3
+
+
+@pytest.mark.parametrize(
+    ("variables", "start", "is_linked"),
+    [
+        ({}, "", True),
+        ({"BONFIRE_HOOK": "off"}, "", False),
+        ({}, "os.mkdir('far'); os.symlink('far', 'last')", False),
+    ],
+)
+def test_only_announced_files_of_the_trial_are_linked(tmp_path, variables, start, is_linked):
+    script = f"""{start}
+train(); report(); save(); train()
+kept = os.path.dirname(os.environ["BONFIRE_METRICS"]) + "/copies/last/a"
+while not os.path.exists(kept): time.sleep(0.01)
+assert os.path.samefile(kept, "last/a") == {is_linked}
+"""
+    write_project(tmp_path, script, env=variables)
+    commands_in(tmp_path)("run", "tune.yaml")
+    assert exported(tmp_path, "last/0") == [1]
+
+
+RESUMES = """
+if bonfire.resume: w = int(open("last/a").read()); print("continues from", w); CHECK
+else: open("config", "w").close()
+while w < 4:
+    train()
+    if w == 4 and not bonfire.resume: os.kill(os.getpid(), 9)
+    report(); save("broken" if w == BROKEN and not bonfire.resume else w)
+"""
+
+
+def test_the_checkpoint_before_one_that_does_not_load_is_tried(tmp_path):
+    script = RESUMES.replace("CHECK", "").replace("BROKEN", "3").replace("report()", "print('loss', 1 / w)")
+    write_project(tmp_path, script, checkpoint={"files": "last"})
+    bonfire = commands_in(tmp_path)
+    bonfire("run", "tune.yaml")
+    assert "continues from 2" in bonfire("trial", "logs", "last/0")
+    assert exported(tmp_path, "last/0") == [4]
+    bonfire("trial", "artifact", "get", "last/0", ".", "kept")
+    assert "broken" in [file.read_text() for file in tmp_path.glob("kept/**/a")]
+
+
+@pytest.mark.parametrize(
+    ("check", "reason"), [("open('config')", 'add "config" to checkpoint.files'), ("1 / 0", "Zero")]
+)
+def test_a_restart_that_fails_for_another_reason_costs_no_checkpoint(tmp_path, check, reason):
+    write_project(tmp_path, RESUMES.replace("CHECK", check).replace("BROKEN", "0"))
+    assert subprocess.run([BONFIRE, "run", "tune.yaml"], cwd=tmp_path).returncode == 1
+    trial = shown(tmp_path)
+    assert reason in trial["reason"] and len(trial["checkpoints"]) == 3
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_a_fork_does_not_save_in_silence_to_the_folder_of_its_parent(tmp_path, is_known):
+    script = f"""
+load = json.load if {is_known} else lambda file: eval(file.read())
+state = load(open("state")) if bonfire.resume else dict(folder=os.getcwd(), w=0)
+w = state["w"]; train(); report(); os.makedirs(state["folder"] + "/last", exist_ok=True)
+save(name=state["folder"] + "/last/a")
+with open("state", "w") as file: json.dump(dict(state, w=w), file)
+"""
+    write_project(tmp_path, script, checkpoint={"files": ["last", "state"]})
+    commands_in(tmp_path)("run", "tune.yaml")
+    subprocess.run([BONFIRE, "trial", "fork", "last/0", "--set", "case=any"], cwd=tmp_path)
+    if is_known:
+        assert exported(tmp_path, "last/1") == [2]
+    else:
+        assert "working directory of an earlier start" in shown(tmp_path, "last/1")["reason"]
+
+
+def test_a_script_goes_on_when_its_worker_dies_before_it_answers(tmp_path):
+    (tmp_path / "hook").mkdir()
+    (tmp_path / "hook/plan").write_text(f"last\n{tmp_path}\n")
+    os.mkfifo(tmp_path / "hook/records")
+    variables = {"BONFIRE_METRICS": str(tmp_path / "metrics"), "BONFIRE_OBSERVE": "saves"}
+    variables["PYTHONPATH"] = str(ROOT / "crates/launch/python")
+    with open(tmp_path / "hook/records", "r+b", 0) as records:
+        command = [sys.executable, "-Bc", "for n in '12': print(n); open('last', 'w').write(n)"]
+        script = subprocess.Popen(command, cwd=tmp_path, env=variables)
+        next(line for line in records if line.startswith(b"replace"))
+        assert not (tmp_path / "last").exists()
+    assert script.wait(60) == 0 and Path(tmp_path, "last").read_text() == "2"

@@ -1,0 +1,133 @@
+//! What the hook reports. Further workers send these records to the first one.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize)]
+pub struct Record {
+    pub author: Author,
+    pub time: Duration,
+    pub fact: Fact,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Author {
+    /// The rank of its worker, and its id there.
+    pub process: (usize, u32),
+    /// The number of a thread, or of a task in a thread pool. 0 for the main thread, and for a thread that trains.
+    pub job: u64,
+    /// How many optimiser steps it has begun. For a job: how many there were at its start.
+    pub steps: u64,
+    /// When the job or the process began.
+    pub began: Duration,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Fact {
+    Step,
+    /// A step of an optimiser that may train another model.
+    Aside,
+    /// A model gets other weights.
+    Load,
+    /// A printed value of the objective, which the output has not shown yet.
+    Value {
+        number: Option<f64>,
+        is_in_bar: bool,
+    },
+    /// A printed new epoch, or a line in the metrics file.
+    Report,
+    Write(Write),
+    JobRuns,
+    JobEnds {
+        has_failed: bool,
+    },
+}
+
+/// The script waits until this is dropped.
+#[derive(Serialize, Deserialize)]
+pub struct Write {
+    pub change: Change,
+    /// Stands for the line of code and its callers.
+    pub site: i64,
+    /// In the working directory: the path, and for a rename the old path. `None` if no pattern can match it.
+    pub path: Option<PathBuf>,
+    pub source: Option<PathBuf>,
+    /// The absolute path without symbolic links.
+    pub real: PathBuf,
+    #[serde(skip)]
+    answer: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub enum Change {
+    /// The file is emptied, and written again.
+    Replace,
+    /// Some of its bytes may stay.
+    Edit,
+    /// A file or folder gets this name.
+    Name,
+    Remove,
+    /// The function that was writing the file has raised an exception.
+    Failed,
+}
+
+impl Fact {
+    /// `folder`: where scripts wait for answers.
+    pub(super) fn parse(kind: &str, text: &str, folder: &Path) -> Option<Fact> {
+        let change = match kind {
+            "aside" => return Some(Fact::Aside),
+            "load" => return Some(Fact::Load),
+            "job" => return Some(Fact::JobRuns),
+            "done" | "error" => {
+                return Some(Fact::JobEnds {
+                    has_failed: kind == "error",
+                });
+            }
+            "replace" => Change::Replace,
+            "edit" => Change::Edit,
+            "name" => Change::Name,
+            "remove" => Change::Remove,
+            "failed" => Change::Failed,
+            _ => return None,
+        };
+        let mut fields = text.split('\0');
+        let answer = Some(folder.join(Path::new(fields.next()?).file_name()?));
+        let site = fields.next()?.parse().ok()?;
+        let mut next = || {
+            fields
+                .next()
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from)
+        };
+        let (path, source, real) = (next(), next(), next().unwrap_or_default());
+        Some(Fact::Write(Write {
+            change,
+            site,
+            path,
+            source,
+            real,
+            answer,
+        }))
+    }
+}
+
+impl Drop for Write {
+    fn drop(&mut self) {
+        if let Some(path) = &self.answer {
+            let pipe = File::options()
+                .write(true)
+                .custom_flags(libc::O_NONBLOCK | libc::O_NOFOLLOW)
+                .open(path);
+            // Fails if the script no longer waits.
+            let _ = (
+                pipe.and_then(|mut pipe| pipe.write(b"\n")),
+                fs::remove_file(path),
+            );
+        }
+    }
+}

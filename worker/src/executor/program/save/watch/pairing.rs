@@ -1,0 +1,295 @@
+//! Decides which value a checkpoint has. No I/O.
+//!
+//! A value and a save with no optimiser step between them belong to the same weights. Where no steps are seen, the value is assumed, and
+//! `rivals.rs` keeps what would be the best checkpoint otherwise. Do not refine that assumption with further rules about times: the answer
+//! to a script that it misreads is `bonfire.save`.
+
+use std::time::Duration;
+
+use super::timeline::{DELAY_MAX, Evaluation, Moment, Timeline};
+
+/// A program is taken to keep its order of saving and reporting. Unless a validation would then last so many times as long as an epoch,
+const VALIDATION_FACTOR: u32 = 5;
+/// or unless a value follows a save within this time, or within such a small part of the time before that save.
+const AT_ONCE: Duration = Duration::from_millis(50);
+const AT_ONCE_FACTOR: u32 = 50;
+/// A running mean with as many values as the one before is taken as final if no further one has come for this long.
+const MEAN_PAUSE: Duration = Duration::from_secs(5);
+/// Without an objective: how long the first checkpoint waits for a line that may never come.
+const LINE_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Where a checkpoint is in the training.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Place {
+    At(Evaluation),
+    /// Somewhere after the evaluation of this step, or before the first one.
+    After(Option<u64>),
+    /// Before the program has trained.
+    Start,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Pair {
+    pub place: Place,
+    /// Whether the checkpoint may also belong to another evaluation.
+    pub is_assumed: bool,
+}
+
+/// The place of the oldest save that has none. `None` while that depends on what the program does next.
+///
+/// - `next`: the following save, if it has begun.
+/// - `now`: `Duration::MAX` after the program's end.
+pub(super) fn pair(
+    timeline: &Timeline,
+    save: Moment,
+    next: Option<Moment>,
+    now: Duration,
+) -> Option<Pair> {
+    let case = Case {
+        timeline,
+        save,
+        next,
+        horizon: Some(timeline.horizon(now)).filter(|horizon| *horizon >= save.start)?,
+        before: timeline
+            .values
+            .iter()
+            .rfind(|value| value.time <= save.start),
+    };
+    // If the same code saves twice without a step, the steps are hidden, as in the replay of a CUDA graph.
+    let has_twin = timeline
+        .previous
+        .iter()
+        .chain(&next)
+        .any(|other| other.known == save.known);
+    let knows_lines = timeline.values.back().is_none_or(|last| !last.may_be_late);
+    match save.known {
+        _ if !timeline.has_objective && case.is_within_epoch() => {
+            Some(case.with(case.before, false))
+        }
+        Some((steps, site)) if timeline.step_count() > 0 && knows_lines && !has_twin => {
+            case.by_steps(steps, site)
+        }
+        _ => case.assume(),
+    }
+}
+
+struct Case<'a> {
+    timeline: &'a Timeline,
+    save: Moment,
+    next: Option<Moment>,
+    /// See [`Timeline::horizon`].
+    horizon: Duration,
+    before: Option<&'a Evaluation>,
+}
+
+impl<'a> Case<'a> {
+    fn with(&self, own: Option<&Evaluation>, is_assumed: bool) -> Pair {
+        let own = own.or(self.before.filter(|_| !self.timeline.has_objective));
+        let after = Place::After(self.before.map(|value| value.position.step));
+        Pair {
+            place: own.map_or(after, |own| Place::At(*own)),
+            is_assumed,
+        }
+    }
+
+    fn is_taken(&self, value: &Evaluation) -> bool {
+        self.timeline
+            .last_pair
+            .is_some_and(|(_, own)| own.time >= value.time)
+    }
+
+    /// Without an objective: whether the program names each epoch while it trains it, by a heading or by many lines.
+    fn is_within_epoch(&self) -> bool {
+        let lines = &self.timeline.values;
+        let epoch = self.before.map(|line| line.position.epoch);
+        let mut own = lines
+            .iter()
+            .filter(|line| Some(line.position.epoch) == epoch);
+        own.next().zip(self.before).is_some_and(|(first, last)| {
+            let is_heading = first.value.is_none() && !self.is_taken(first);
+            is_heading
+                || last.time.saturating_sub(first.time) > self.save.start.saturating_sub(last.time)
+        })
+    }
+
+    fn by_steps(&self, steps: u64, site: i64) -> Option<Pair> {
+        let (timeline, start) = (self.timeline, self.save.start);
+        let next_step = timeline.time_of_step(steps + 1);
+        if next_step.is_some_and(|time| self.horizon < time) {
+            return None;
+        }
+        let mut values = timeline.values_after(steps);
+        values.retain(|value| timeline.has_objective || value.value.is_some());
+        let span = |value: &Evaluation| (value.time.min(start), value.time.max(start));
+        // New code after the last step may save other weights than were evaluated, such as the best ones.
+        if next_step.is_none()
+            && !timeline.loop_sites.contains(&site)
+            && timeline.previous.is_some()
+        {
+            values.retain(|value| !timeline.loads.has_any(span(value).0, span(value).1));
+        }
+        // A new optimiser separates a save from a value, unless no value would be left: then it has trained a probe.
+        let is_near = |value: &&Evaluation| !timeline.asides.has_any(span(value).0, span(value).1);
+        let is_assumed = !values.is_empty() && !values.iter().any(is_near);
+        values.retain(|value| is_assumed || is_near(value));
+        // Of two saves without a step between them, the first has the weights as they were trained.
+        if values.iter().any(|value| self.is_taken(value)) {
+            return Some(self.with(None, false));
+        }
+        let count_before = |time| {
+            Some(values.partition_point(|value| value.time <= time)).filter(|count| *count > 0)
+        };
+        let mut count = self
+            .next
+            .and_then(|next| count_before(next.start))
+            .unwrap_or(values.len());
+        if next_step.is_none() {
+            // After the last step, further values are summaries, or tests on other data.
+            let usual = timeline.usual_values.or(count_before(start));
+            let is_whole = usual.is_some_and(|usual| values.len() >= usual);
+            if !is_whole
+                && self
+                    .next
+                    .is_none_or(|next| values.is_empty() || self.horizon < next.start)
+                && self.horizon < Duration::MAX
+            {
+                return None;
+            }
+            count = count.min(usual.unwrap_or(count));
+        }
+        Some(match values[..count].last() {
+            Some(own) => self.with(Some(own), is_assumed),
+            None if steps == 0 => Pair {
+                place: Place::Start,
+                is_assumed: false,
+            },
+            // Until a pair is known, steps may always separate this program's saves from its values.
+            None => self.with(
+                None,
+                timeline.usual_values.is_none() || timeline.lacks_line(next_step.unwrap_or(start)),
+            ),
+        })
+    }
+
+    fn assume(&self) -> Option<Pair> {
+        let (timeline, Moment { start, end, .. }) = (self.timeline, self.save);
+        let is_split = |after, until| {
+            timeline.headings.has_any(after, until) || timeline.asides.has_any(after, until)
+        };
+        let last_time = self.before.map_or(timeline.started, |value| value.time);
+        let gap = start.saturating_sub(last_time);
+        let has_trained = gap > DELAY_MAX && is_split(last_time, start);
+        let is_before_previous = |value: &Evaluation| {
+            timeline
+                .previous
+                .is_some_and(|save| save.start > value.time)
+        };
+        let before = self
+            .before
+            .filter(|value| !has_trained && !self.is_taken(value) && !is_before_previous(value));
+
+        let limit = self.next.map_or(Duration::MAX, |next| next.start);
+        let following = timeline
+            .values
+            .iter()
+            .find(|value| value.time > start && value.time <= limit && !self.is_taken(value));
+        let until = following.map_or(self.horizon.min(limit), |value| value.time);
+        // A heading right before a value only names the epoch of that value, unless the save has a heading of its own.
+        let trains_on = is_split(
+            start,
+            if has_trained {
+                following.map_or(limit, |value| value.time)
+            } else {
+                until.saturating_sub(DELAY_MAX)
+            },
+        );
+        let (after, wait) = (following.filter(|_| !trains_on), until.saturating_sub(end));
+        let expects_line =
+            timeline.has_objective || timeline.saves_first() == Some(true) || wait < LINE_WAIT_MAX;
+        let may_come = following.is_none() && !trains_on && self.horizon < limit && expects_line;
+
+        // Whether a value belongs to the save that it follows by `wait`, if another save or value is `other` away.
+        let is_later = |other: Duration, saves_first: bool| match saves_first {
+            true => wait <= AT_ONCE.max(other.saturating_mul(VALIDATION_FACTOR)),
+            false => other > DELAY_MAX && wait <= AT_ONCE.max(other / AT_ONCE_FACTOR),
+        };
+        let is_initial =
+            before.is_some_and(|value| (value.position.step, value.position.epoch) == (0, 0));
+        let saves_first = timeline
+            .saves_first()
+            .unwrap_or(before.is_none() || is_initial);
+        let prefers_later =
+            (after.is_some() || may_come) && (before.is_none() || is_later(gap, saves_first));
+        let mut own = before;
+        if prefers_later {
+            let last = self.last_of_mean(after?, limit)?;
+            // The next save competes for this value, unless a heading comes first.
+            let rest = self.horizon.min(limit);
+            let to_next = rest.saturating_sub(last.time);
+            let is_near_start =
+                self.before.is_none() && timeline.previous.is_none() && gap.max(DELAY_MAX) < wait;
+            let is_own = match rest {
+                Duration::MAX => saves_first || has_trained || is_later(gap, false),
+                _ if is_split(last.time, rest) => true,
+                // It is untrained, unless the time since the start was enough for an epoch like the next one.
+                _ if is_near_start && !has_trained => {
+                    rest == limit && to_next <= gap * 3 / 2 && is_later(to_next, true)
+                }
+                _ => is_later(to_next, saves_first) || (last.may_be_late && wait < to_next),
+            };
+            if is_own {
+                own = Some(last);
+            } else if self.horizon < limit {
+                return None;
+            }
+        }
+        let distance = if own == before { gap } else { wait };
+        let has_time_to_train =
+            start > timeline.previous.map_or(timeline.started, |save| save.end) + DELAY_MAX;
+        let is_adjacent = own.is_some() && distance <= DELAY_MAX && has_time_to_train;
+        // After an early save, a heading may also stand between each save and its validation.
+        let has_headings = is_split(Duration::ZERO, until) && !timeline.has_untrained_save;
+        let may_be_late = timeline.values.back().is_none_or(|last| last.may_be_late)
+            || timeline.lacks_line(until);
+        let mut pair = self.with(own, may_be_late || !(is_adjacent || has_headings));
+        if own.is_none()
+            && self.before.is_none()
+            && timeline.previous.is_none()
+            && !has_trained
+            && (trains_on || after.is_some() || gap < wait)
+        {
+            pair.place = Place::Start;
+        }
+        Some(pair)
+    }
+
+    /// The last value of a running mean that begins with `first`. `None` while a further one may come before `limit`.
+    fn last_of_mean(&self, first: &'a Evaluation, limit: Duration) -> Option<&'a Evaluation> {
+        let values = &self.timeline.values;
+        let index = values.iter().position(|value| std::ptr::eq(value, first))?;
+        let mut repeats = values
+            .range(index + 1..)
+            .take_while(|value| value.is_repeat && value.time <= limit)
+            .count();
+        let usual = values
+            .range(..index)
+            .rev()
+            .position(|value| !value.is_repeat);
+        let last = &values[index + repeats];
+        // Further values at the program's end are summaries.
+        if self.horizon == Duration::MAX && index + repeats + 1 == values.len() {
+            repeats = repeats.min(usual.unwrap_or(repeats));
+        }
+        // A pause alone shows nothing, since a batch may be slow.
+        let is_over = (repeats, usual.unwrap_or(0)) == (0, 0)
+            || self.horizon >= limit
+            || index + repeats + 1 < values.len()
+            || self.timeline.headings.has_any(last.time, Duration::MAX)
+            || (usual.is_some_and(|usual| repeats >= usual)
+                && self.horizon >= last.time + MEAN_PAUSE);
+        is_over.then(|| &values[index + repeats])
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+//! Keeps the checkpoints that have the best weights if an assumed value is wrong: the neighbours of the best value. No I/O.
+
+use std::time::Duration;
+
+use bonfire_domain::search::Goal;
+
+use super::pairing::{Pair, Place};
+use super::timeline::Evaluation;
+
+/// Number of checkpoints that are kept from before a value whose line may have been delayed. That covers delays of fewer saves.
+const BEFORE_LATE_VALUE: usize = 2;
+
+/// `T` stands for a copy of a checkpoint.
+pub(super) struct Rivals<T> {
+    goal: Goal,
+    /// The best evaluation, and the latest one, which a running mean may still replace.
+    best: Option<Evaluation>,
+    latest: Option<Evaluation>,
+    /// The best value that the hook has seen, and its time. A pipe may hold its line back until the end.
+    best_printed: Option<(f64, Duration)>,
+    saves: Vec<Save<T>>,
+    /// The numbers of evaluations, of saves, and of pairs of both.
+    counts: [u64; 3],
+    /// Whether any checkpoint has an assumed value.
+    pub has_assumed: bool,
+}
+
+struct Save<T> {
+    start: Duration,
+    own: Option<Duration>,
+    /// Set if its place is assumed.
+    copy: Option<T>,
+}
+
+impl<T> Rivals<T> {
+    pub fn new(goal: Goal) -> Rivals<T> {
+        let (best, latest, best_printed, saves, counts) = Default::default();
+        Rivals {
+            goal,
+            best,
+            latest,
+            best_printed,
+            saves,
+            counts,
+            has_assumed: false,
+        }
+    }
+
+    pub fn add_printed(&mut self, value: f64, time: Duration) {
+        if self
+            .best_printed
+            .is_none_or(|(best, _)| self.goal.better(value, best))
+        {
+            self.best_printed = Some((value, time));
+        }
+    }
+
+    pub fn add_evaluation(&mut self, evaluation: Evaluation) {
+        if !evaluation.is_repeat {
+            self.settle();
+            self.counts[0] += 1;
+        }
+        self.latest = Some(evaluation);
+    }
+
+    /// `keep` makes a copy of the checkpoint.
+    pub fn add_save(&mut self, start: Duration, pair: &Pair, keep: impl FnOnce() -> Option<T>) {
+        let own = match pair.place {
+            Place::At(own) => Some(own.time),
+            Place::After(_) | Place::Start => None,
+        };
+        self.counts[1] += 1;
+        self.counts[2] += u64::from(own.is_some());
+        self.has_assumed |= own.is_some() && pair.is_assumed;
+        self.saves.push(Save {
+            start,
+            own,
+            copy: pair.is_assumed.then(keep).flatten(),
+        });
+        let times = self.best.iter().chain(&self.latest).map(|value| value.time);
+        let times = times
+            .chain(self.best_printed.map(|best| best.1))
+            .chain([Duration::MAX]);
+        let needed = Vec::from_iter(times.flat_map(|time| self.around(time)));
+        let mut indexes = 0..;
+        self.saves
+            .retain(|_| indexes.next().is_some_and(|index| needed.contains(&index)));
+    }
+
+    /// The rivals, each with how many saves it lies before the best value: 0 for the save after that value. `None` if there is no doubt.
+    ///
+    /// - `is_done`: whether the program has ended by itself.
+    pub fn finish(&mut self, is_done: bool) -> Option<Vec<(usize, T)>> {
+        self.settle();
+        let [values, saves, pairs] = self.counts;
+        // With one save for each value, or one save in all, no other reading gives other weights.
+        // A save that only polling has seen may be the last of several.
+        let is_only_save = saves == 1 && self.best.is_none_or(|best| !best.may_be_late);
+        if is_done && (is_only_save || (values, saves) == (pairs, pairs)) {
+            return None;
+        }
+        let best = self.best?;
+        let is_known = self
+            .saves
+            .iter()
+            .any(|save| save.own == Some(best.time) && save.copy.is_none());
+        let around = self.around(best.time);
+        let after = around.end - 1;
+        let rivals = around.filter(|_| !is_known).filter_map(|index| {
+            let save = self
+                .saves
+                .get_mut(index)
+                .filter(|save| save.own != Some(best.time))?;
+            Some((after - index, save.copy.take()?))
+        });
+        let rivals = Vec::from_iter(rivals);
+        (self.has_assumed || !rivals.is_empty()).then_some(rivals)
+    }
+
+    /// The indexes of the saves to which a value of this time may belong.
+    fn around(&self, time: Duration) -> std::ops::Range<usize> {
+        let may_be_late = self
+            .latest
+            .or(self.best)
+            .is_none_or(|value| value.may_be_late);
+        let after = self.saves.partition_point(|save| save.start < time);
+        after.saturating_sub(if may_be_late { BEFORE_LATE_VALUE } else { 1 })..after + 1
+    }
+
+    fn settle(&mut self) {
+        let best = self.best.and_then(|best| best.value);
+        let is_better = |value| best.is_none_or(|best| self.goal.better(value, best));
+        let latest = self
+            .latest
+            .take()
+            .filter(|latest| !latest.is_after_rung && latest.value.is_some_and(is_better));
+        self.best = latest.or(self.best);
+    }
+}
