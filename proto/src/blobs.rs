@@ -4,6 +4,7 @@
 
 mod detour;
 mod download;
+mod file_sink;
 mod forward;
 mod pieces;
 mod retry;
@@ -11,6 +12,7 @@ pub mod signed;
 mod silence;
 
 use std::io::{Read, Seek};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -45,6 +47,7 @@ const SMALL_BLOB_BYTES_MAX: u64 = 1 << 20;
 const ERROR_BYTES_MAX: usize = 4 << 10;
 /// Number of blobs that should be transferred at a time if there is a store, whose single connections are slow.
 const STORE_TRANSFERS: usize = 8;
+const COORDINATOR_TRANSFERS: usize = 4;
 /// Response header with the number of bytes that the coordinator has from an interrupted upload.
 const OFFSET_HEADER: &str = "upload-offset";
 
@@ -69,7 +72,8 @@ pub struct HttpClient {
 #[derive(Clone)]
 enum Content {
     Bytes(Bytes),
-    File(PathBuf),
+    /// A range of a file, as far as the file reaches.
+    File(PathBuf, Range<u64>),
 }
 
 impl Content {
@@ -80,7 +84,7 @@ impl Content {
                 let rest = bytes.slice(offset.min(bytes.len() as u64) as usize..);
                 Ok((rest.len() as u64, full_body(rest)))
             }
-            Content::File(path) => file_body(path, offset)
+            Content::File(path, range) => file_body(path, range.start + offset, range.end)
                 .await
                 .map_err(|e| ClientError::local(path, &e)),
         }
@@ -139,7 +143,11 @@ impl HttpClient {
 
     /// The number of blobs that should be transferred at a time. It may rise after the first transfer.
     pub fn transfers_max(&self) -> usize {
-        if self.has_store() { STORE_TRANSFERS } else { 1 }
+        if self.has_store() {
+            STORE_TRANSFERS
+        } else {
+            COORDINATOR_TRANSFERS
+        }
     }
 
     /// The size of a blob in bytes; `None` if the coordinator does not have all of it.
@@ -162,7 +170,18 @@ impl HttpClient {
     /// # Errors
     /// [`ClientError::Local`] if the file cannot be read; [`ClientError::InvalidRequest`] if its content does not match the digest.
     pub async fn put_file(&self, digest: Digest, path: &Path) -> Result<(), ClientError> {
-        self.upload(digest, Content::File(path.to_owned())).await
+        self.put_range(digest, path, 0..u64::MAX).await
+    }
+
+    /// Like [`HttpClient::put_file`], for a part of a file.
+    pub async fn put_range(
+        &self,
+        digest: Digest,
+        path: &Path,
+        range: Range<u64>,
+    ) -> Result<(), ClientError> {
+        self.upload(digest, Content::File(path.to_owned(), range))
+            .await
     }
 
     async fn head(&self, digest: Digest) -> Result<Stored, ClientError> {
@@ -426,11 +445,11 @@ fn full_body(bytes: Bytes) -> Body {
 }
 
 /// The content of a file from an offset, with its length. Small files are read at once, because tokio uses another thread for each read.
-async fn file_body(path: &Path, offset: u64) -> std::io::Result<(u64, Body)> {
+async fn file_body(path: &Path, offset: u64, end: u64) -> std::io::Result<(u64, Body)> {
     let path = path.to_path_buf();
     let open_file = move || {
         let mut file = std::fs::File::open(&path)?;
-        let length = file.metadata()?.len().saturating_sub(offset);
+        let length = file.metadata()?.len().min(end).saturating_sub(offset);
         file.seek(std::io::SeekFrom::Start(offset))?;
         let mut content = Vec::new();
         if length <= SMALL_BLOB_BYTES_MAX {

@@ -3,6 +3,7 @@
 //! Both are always the same binary, so none of this has to stay compatible with other versions.
 
 pub(crate) mod container;
+pub(crate) mod draft;
 pub(crate) mod ends;
 pub mod frames;
 pub mod launch;

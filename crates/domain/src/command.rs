@@ -294,6 +294,12 @@ pub enum Command {
         delivery: Box<crate::outputs::Delivery>,
         at: WallMs,
     },
+    /// A member only uploads, so other attempts may use its slots. Its attempt goes on until it reports its end.
+    ReleaseSlot {
+        worker: WorkerId,
+        id: AttemptId,
+        at: WallMs,
+    },
 }
 
 /// A trial that has the parameters of another one, and a new seed.

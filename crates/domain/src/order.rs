@@ -348,6 +348,8 @@ pub struct Uploading {
     pub id: AttemptId,
     /// 0 while the files are being read.
     pub left_bytes: u64,
+    /// Whether other attempts may use its slots.
+    pub has_released_slot: bool,
 }
 
 /// A member of an attempt cannot connect to another one.

@@ -31,7 +31,15 @@ struct SlotState {
     /// Whether an executor is ready.
     ready: bool,
     running: Option<RunningAttempt>,
+    /// See [`ExecutorEvent::Released`].
+    uploading: Vec<RunningAttempt>,
     queue: VecDeque<Box<StartOrder>>,
+}
+
+impl SlotState {
+    fn begun(&mut self) -> impl Iterator<Item = &mut RunningAttempt> {
+        self.running.iter_mut().chain(&mut self.uploading)
+    }
 }
 
 /// Maximum number of attempts in the queue of a slot. Further ones are ignored, and the leader sends them again.
@@ -94,7 +102,12 @@ impl Session {
     pub fn status(&self) -> WorkerStatus {
         let mut attempts = Vec::new();
         for slot in &self.slots {
-            attempts.extend(slot.running.iter().map(|running| running.id));
+            attempts.extend(
+                slot.uploading
+                    .iter()
+                    .chain(&slot.running)
+                    .map(|running| running.id),
+            );
             attempts.extend(slot.queue.iter().map(|order| order.id));
         }
         for event in self.outbox.others() {
@@ -231,9 +244,7 @@ impl Session {
     /// Finds a running attempt and its slot.
     fn find_running(&mut self, id: AttemptId) -> Option<(Slot, &mut RunningAttempt)> {
         let mut slots = (0..).map(Slot).zip(&mut self.slots);
-        slots.find_map(|(number, slot)| {
-            Some((number, slot.running.as_mut().filter(|r| r.id == id)?))
-        })
+        slots.find_map(|(number, slot)| Some((number, slot.begun().find(|r| r.id == id)?)))
     }
 
     fn stop(&mut self, now: Now, id: AttemptId, save: bool) -> Vec<SessionAction> {
@@ -265,21 +276,27 @@ impl Session {
         let Some(slot) = self.slots.get_mut(usize::from(number.0)) else {
             return vec![];
         };
-        let current = slot.running.as_ref().map(|running| running.id);
         match event {
             ExecutorEvent::Ready => {
                 slot.ready = true;
                 self.start_next(number)
             }
+            ExecutorEvent::Released => {
+                slot.uploading.extend(slot.running.take());
+                self.start_next(number)
+            }
             // Belongs to an earlier attempt on this slot.
             ExecutorEvent::Report(event)
-                if event.attempt().is_some_and(|id| Some(id) != current) =>
+                if event
+                    .attempt()
+                    .is_some_and(|id| slot.begun().all(|begun| begun.id != id)) =>
             {
                 vec![]
             }
             ExecutorEvent::Report(event) => {
-                if let WorkerEvent::Ended { .. } = event {
-                    slot.running = None;
+                if let WorkerEvent::Ended { id, .. } = event {
+                    slot.running.take_if(|running| running.id == id);
+                    slot.uploading.retain(|uploading| uploading.id != id);
                 }
                 let mut actions = self.report(now, event);
                 actions.extend(self.start_next(number));
@@ -328,10 +345,10 @@ impl Session {
 
     fn tick(&mut self, now: Now) -> Vec<SessionAction> {
         let mut actions = Vec::new();
-        for (number, slot) in self.slots.iter_mut().enumerate() {
-            let Some(running) = slot.running.as_mut() else {
-                continue;
-            };
+        let slots = self.slots.iter_mut().enumerate();
+        for (number, running) in
+            slots.flat_map(|(number, slot)| slot.begun().map(move |begun| (number, begun)))
+        {
             let Some((since, save)) = running.stopping else {
                 continue;
             };
@@ -363,7 +380,8 @@ impl Session {
 
     /// Whether nothing runs, waits or needs an acknowledgement.
     pub fn is_idle(&self) -> bool {
-        let is_free = |s: &SlotState| s.running.is_none() && s.queue.is_empty();
+        let is_free =
+            |s: &SlotState| s.running.is_none() && s.uploading.is_empty() && s.queue.is_empty();
         self.outbox.events().is_empty() && self.slots.iter().all(is_free)
     }
 

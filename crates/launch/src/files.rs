@@ -48,3 +48,14 @@ fn make_writable(folder: &Path) {
         }
     }
 }
+
+/// Moves a file or folder. Files that are in the way are replaced, and folders are merged.
+pub fn move_into(from: &Path, to: &Path) -> io::Result<()> {
+    if !(from.is_dir() && to.is_dir()) {
+        return fs::rename(from, to);
+    }
+    let entries: Vec<fs::DirEntry> = fs::read_dir(from)?.collect::<io::Result<_>>()?;
+    entries
+        .iter()
+        .try_for_each(|entry| move_into(&entry.path(), &to.join(entry.file_name())))
+}

@@ -8,12 +8,12 @@ use bonfire_domain::Digest;
 use bytes::{Bytes, BytesMut};
 use http::{Method, Request, StatusCode, header};
 use hyper::body::Incoming;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::detour::detour;
+use super::file_sink::FileSink;
 use super::retry::Retries;
 use super::signed::{self, BYTES_HEADER, DETOUR_HEADER, DIRECT_HEADER, PIECE_BYTES, piece_range};
-use super::{HttpClient, READ_BYTES, blob_path, header_number, header_text, signed_address};
+use super::{HttpClient, blob_path, header_number, header_text, signed_address};
 use crate::client::ClientError;
 
 /// The end of a range that reaches to the end of the blob.
@@ -33,11 +33,7 @@ enum Sink<'a> {
         bytes: &'a mut BytesMut,
         bytes_max: u64,
     },
-    File {
-        file: &'a mut tokio::fs::File,
-        path: &'a Path,
-        hash: &'a mut blake3::Hasher,
-    },
+    File(&'a mut FileSink),
 }
 
 /// A download in progress.
@@ -108,6 +104,30 @@ impl HttpClient {
             .map_err(|e| ClientError::local(path, &e))
     }
 
+    /// Downloads a blob to its place in an existing file, and verifies its digest. The file is not synced.
+    pub async fn get_into(
+        &self,
+        digest: Digest,
+        path: &Path,
+        place: Range<u64>,
+    ) -> Result<(), ClientError> {
+        let mut route = Route::Direct;
+        loop {
+            let mut file = FileSink::open(path, Some(place.start)).await?;
+            self.download(digest, 0..END, route, Sink::File(&mut file))
+                .await?;
+            file.flush().await?;
+            match file.written() {
+                found if found == (place.end - place.start, digest) => return Ok(()),
+                // Bytes beyond the place have overwritten others, so a second try would not make the file right.
+                (bytes, _) if bytes <= place.end - place.start && self.is_from_store(route) => {
+                    route = Route::ThroughCoordinator
+                }
+                (_, found) => return Err(digest_mismatch(digest, found)),
+            }
+        }
+    }
+
     fn is_from_store(&self, route: Route) -> bool {
         route == Route::Direct && self.has_store()
     }
@@ -136,35 +156,19 @@ impl HttpClient {
         route: Route,
     ) -> Result<(), ClientError> {
         let io = |e: std::io::Error| ClientError::local(part, &e);
-        let mut options = tokio::fs::OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false);
-        let mut file = options.open(part).await.map_err(io)?;
-        let mut hash = blake3::Hasher::new();
-        let mut buffer = vec![0; READ_BYTES];
-        loop {
-            let n = file.read(&mut buffer).await.map_err(io)?;
-            if n == 0 {
-                break;
-            }
-            hash.update(&buffer[..n]);
-        }
-        let missing = hash.count()..END;
-        let sink = Sink::File {
-            file: &mut file,
-            path: part,
-            hash: &mut hash,
-        };
-        let downloaded = self.download(digest, missing, route, sink).await;
-        // Also after an error, so that no write is under way when the next call opens the file.
-        let flushed = file.flush().await.map_err(io);
-        downloaded.and(flushed)?;
-        let actual = Digest(*hash.finalize().as_bytes());
+        let mut file = FileSink::open(part, None).await?;
+        let downloaded = self
+            .download(digest, file.written().0..END, route, Sink::File(&mut file))
+            .await;
+        // Also after an error, so that the next call need not download these bytes again.
+        downloaded.and(file.flush().await)?;
+        let (_, actual) = file.written();
         if actual != digest {
             // So that the next call starts from the beginning.
             tokio::fs::remove_file(part).await.map_err(io)?;
             return Err(digest_mismatch(digest, actual));
         }
-        file.sync_data().await.map_err(io)
+        file.sync().await
     }
 
     /// Downloads a range, as far as the blob reaches. Continues after lost connections.
@@ -285,7 +289,7 @@ impl HttpClient {
             };
             let length = chunk.len() as u64;
             let index = |at: u64| at.saturating_sub(position).min(length) as usize;
-            let new = &chunk[index(download.missing.start)..index(download.missing.end)];
+            let new = chunk.slice(index(download.missing.start)..index(download.missing.end));
             download.append(new).await?;
             (self.on_progress)(download.missing.start);
             position += length;
@@ -297,7 +301,7 @@ impl HttpClient {
 }
 
 impl Download<'_> {
-    async fn append(&mut self, new: &[u8]) -> Result<(), ClientError> {
+    async fn append(&mut self, new: Bytes) -> Result<(), ClientError> {
         match &mut self.sink {
             Sink::Memory { bytes, bytes_max } => {
                 if (bytes.len() + new.len()) as u64 > *bytes_max {
@@ -306,13 +310,9 @@ impl Download<'_> {
                         self.digest.short()
                     )));
                 }
-                bytes.extend_from_slice(new);
+                bytes.extend_from_slice(&new);
             }
-            Sink::File { file, path, hash } => {
-                hash.update(new);
-                let written = file.write_all(new).await;
-                written.map_err(|e| ClientError::local(path, &e))?;
-            }
+            Sink::File(file) => file.append(new.clone()).await?,
         }
         if !new.is_empty() {
             self.missing.start += new.len() as u64;

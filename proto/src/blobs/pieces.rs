@@ -36,7 +36,8 @@ struct Reader {
 
 enum Source {
     Bytes(Bytes),
-    File(File, std::path::PathBuf),
+    /// With the offset of the blob.
+    File(File, std::path::PathBuf, u64),
 }
 
 impl Reader {
@@ -44,11 +45,14 @@ impl Reader {
     fn open(content: Content) -> Result<Reader, ClientError> {
         let (bytes, source) = match content {
             Content::Bytes(bytes) => (bytes.len() as u64, Source::Bytes(bytes)),
-            Content::File(path) => {
+            Content::File(path, range) => {
                 let failed = |e| ClientError::local(&path, &e);
                 let file = File::open(&path).map_err(failed)?;
                 let bytes = file.metadata().map_err(failed)?.len();
-                (bytes, Source::File(file, path))
+                (
+                    bytes.min(range.end).saturating_sub(range.start),
+                    Source::File(file, path, range.start),
+                )
             }
         };
         Ok(Reader {
@@ -66,8 +70,9 @@ impl Reader {
         let range = piece_range(self.bytes, index);
         let piece = match &self.source {
             Source::Bytes(all) => all.slice(range.start as usize..range.end as usize),
-            Source::File(file, path) => {
-                read_range(file, &range).map_err(|e| ClientError::local(path, &e))?
+            Source::File(file, path, start) => {
+                read_range(file, &(start + range.start..start + range.end))
+                    .map_err(|e| ClientError::local(path, &e))?
             }
         };
         self.hash.update(&piece);

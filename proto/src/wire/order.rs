@@ -337,6 +337,7 @@ impl From<Uploading> for pb::Uploading {
         pb::Uploading {
             attempt: Some(upload.id.into()),
             left_bytes: upload.left_bytes,
+            has_released_slot: upload.has_released_slot,
         }
     }
 }
@@ -347,6 +348,7 @@ impl TryFrom<pb::Uploading> for Uploading {
         Ok(Uploading {
             id: attempt_id("uploading.attempt", m.attempt)?,
             left_bytes: m.left_bytes,
+            has_released_slot: m.has_released_slot,
         })
     }
 }

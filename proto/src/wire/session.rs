@@ -213,6 +213,7 @@ mod tests {
             uploading: vec![bonfire_domain::order::Uploading {
                 id: ID,
                 left_bytes: 1 << 40,
+                has_released_slot: true,
             }],
             unreachable: vec![Unreachable {
                 id: ID.of_member(2),

@@ -1,6 +1,7 @@
 import pytest
 
 from job_fleet import job_fleet
+from slow_fleet import SlowFleet
 
 
 @pytest.fixture
@@ -16,3 +17,15 @@ def ready(jobs):
     jobs.coordinator()
     jobs.worker()
     return jobs
+
+
+@pytest.fixture
+def slow(tmp_path):
+    running = SlowFleet(tmp_path)
+    yield running
+    for process in running.processes.values():
+        process.kill()
+        process.wait()
+    for relay in running.relays:
+        relay.shutdown()
+        relay.server_close()

@@ -7,24 +7,11 @@ import sys
 
 import pytest
 
-from slow_fleet import SlowFleet
 from support.paths import BONFIRE
 from support.waiting import wait_until
 
 MB = 1_000_000
 PRINTED = {"epoch": r"Epoch (\d+)", "loss": r"loss (\S+)"}
-
-
-@pytest.fixture
-def slow(tmp_path):
-    running = SlowFleet(tmp_path)
-    yield running
-    for process in running.processes.values():
-        process.kill()
-        process.wait()
-    for relay in running.relays:
-        relay.shutdown()
-        relay.server_close()
 
 
 def weights(seed, size):
@@ -161,17 +148,17 @@ def test_a_checkpoint_that_was_only_opened_is_not_kept_as_a_file(slow):
 
 
 def test_a_worker_that_leaves_finishes_its_upload_whatever_the_exit_code(slow):
-    worker = slow.worker(rate=2 * MB)
+    worker = slow.worker(rate=3 * MB)
     script = """
 def save(*_):
-    time.sleep(0.2); weights("last.pt", 1, 9_000_000); sys.exit(143)
+    time.sleep(0.2); weights("last.pt", 1, 48 << 20); sys.exit(143)
 signal.signal(signal.SIGTERM, save); print("trains", flush=True); time.sleep(600)
 """
     slow.submit(script, checkpoint={"files": "last.pt"})
     slow.wait_for_log("trains")
     worker.terminate()
     assert worker.wait(300) == 0
-    assert slow.exported().read_bytes() == weights(1, 9 * MB)
+    assert slow.exported().read_bytes() == weights(1, 48 << 20)
     assert slow.trial()["attempt_history"][0]["end"] == "saved and yielded its slot"
 
 

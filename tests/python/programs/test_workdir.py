@@ -233,12 +233,14 @@ def test_a_machine_downloads_and_unpacks_once_and_has_the_same_paths(tmp_path, s
             wait_for(running, sweep, "running")
             wait_until(lambda: running.run("trial", "logs", f"{sweep}/0").count("works in") == 4)
             pause_after_checkpoint(running, sweep)
-        with counting_proxy(address) as (proxy, received), new_worker(running, tmp_path / "worker", proxy):
+        with counting_proxy(address) as (proxy, received), new_worker(running, tmp_path / "worker", proxy) as worker:
             running.run("sweep", "resume", sweep)
             log = wait_for(running, sweep, "completed")
+            log += "executor " + Path(f"/proc/{worker.pid}/io").read_text().splitlines()[1]
     assert size < sum(received) < size + 500_000
+    modules = sum(file.stat().st_size for file in (tmp_path / "worker/python").rglob("*.py"))
     written = [int(count) for count in re.findall(r"executor wchar: (\d+)", log)]
-    assert len(written) == 4 and size < sum(written) < size + 500_000
+    assert len(written) == 5 and size < sum(written) - modules < size + 500_000
     folders = re.findall(r"works in (\d) (\S+)", log)
     assert (len(folders), len(set(folders)), len({path for _, path in folders})) == (8, 4, 4)
 

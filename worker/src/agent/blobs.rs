@@ -1,5 +1,6 @@
 //! Blobs on this machine: their cache, downloads and uploads, also for executors.
 
+pub mod archive;
 pub mod cache;
 pub mod fetcher;
 pub mod pieces;

@@ -1,5 +1,6 @@
 //! Downloads what an attempt needs before its executor begins. Rows that do not fit into the cache are read later, in pieces.
 
+mod checkpoint;
 mod data_files;
 mod folder;
 mod folds;
@@ -16,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use bonfire_domain::checkpoint::{Checkpoint, CheckpointManifest, MANIFEST_BYTES_MAX};
 use bonfire_domain::dataset::{BlobRef, DatasetFile, DatasetManifest, PreparedManifest};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Activity, SlotInfo, StartOrder};
@@ -34,7 +34,7 @@ use super::proxy::Proxy;
 use crate::gpus::Gpu;
 use crate::machine::address::AddressFinder;
 use crate::protocol::ends::damaged_dataset;
-use crate::protocol::frames::{Begin, LocalBlob, LocalCheckpoint, PrepareOrder};
+use crate::protocol::frames::{Begin, LocalBlob, PrepareOrder};
 use data_files::SharedFiles;
 use folder::FolderLocks;
 use prepare::PreparedData;
@@ -131,6 +131,10 @@ impl Loader {
         }
     }
 
+    pub fn spool(&self) -> &std::path::Path {
+        &self.host.spool
+    }
+
     /// The folder for temporary files of an attempt.
     pub fn spool_of(&self, order: &StartOrder) -> PathBuf {
         let (trial, attempt) = (order.id.trial, order.id.attempt.0);
@@ -158,14 +162,9 @@ impl Loader {
     /// How the attempt ends if that is not possible.
     pub async fn load(&self, order: Box<StartOrder>, spec: &Spec) -> Result<Loaded, AttemptEnd> {
         let mut pins = Vec::new();
-        let resume = match &order.from {
-            Some(Checkpoint {
-                manifest: Some(manifest),
-                step,
-                ..
-            }) => Some(self.load_checkpoint(*manifest, *step, &mut pins).await?),
-            _ => None,
-        };
+        let resume = self
+            .load_checkpoint(&order, spec.program.is_some(), &mut pins)
+            .await?;
         let mut data_files = None;
         let mut program = match &spec.program {
             Some(program) => {
@@ -210,62 +209,6 @@ impl Loader {
             folder,
             data_files,
         })
-    }
-
-    async fn load_checkpoint(
-        &self,
-        manifest: BlobRef,
-        step: u64,
-        pins: &mut Vec<Pin>,
-    ) -> Result<LocalCheckpoint, AttemptEnd> {
-        let from_error = |error: FetchError| match error {
-            FetchError::Gone { .. } => failed(Failure::DamagedCheckpoint { step }, error),
-            error => failed(Failure::Io, error),
-        };
-        // Of the attempts that continue from it at the same time, only the first one downloads or checks the chunks.
-        let lock = self.fetcher.cache.transfer_lock(manifest.digest);
-        let (_turn, is_first) = match lock.try_lock() {
-            Ok(turn) => (turn, true),
-            Err(_) => (lock.lock().await, false),
-        };
-        let json = self
-            .fetcher
-            .read(manifest.digest, MANIFEST_BYTES_MAX)
-            .await
-            .map_err(from_error)?;
-        let manifest = CheckpointManifest::parse(&json).map_err(|e| {
-            failed(
-                Failure::DamagedCheckpoint { step },
-                format!("its manifest is invalid: {e}"),
-            )
-        })?;
-        let chunks = manifest.chunks();
-        pins.push(
-            self.fetcher
-                .cache
-                .pin(chunks.iter().map(|blob| blob.digest)),
-        );
-        let bytes = chunks.iter().map(|blob| blob.bytes).sum();
-        let stage = Arc::new(self.progress.begin(Activity::DownloadingCheckpoint, bytes));
-        let fetch = |fetcher: BlobFetcher, blob: BlobRef| {
-            let count = stage.counter();
-            async move {
-                if is_first || !fetcher.has_intact(blob, false).await {
-                    fetcher
-                        .with_progress(count.clone())
-                        .fetch(blob, true)
-                        .await?;
-                }
-                count(blob.bytes);
-                Ok::<(), FetchError>(())
-            }
-        };
-        let fetched = self
-            .fetcher
-            .transfer_all(chunks.iter().copied().collect(), fetch);
-        fetched.await.map_err(from_error)?;
-        let files = chunks.into_iter().map(|b| self.local_blob(b)).collect();
-        Ok(LocalCheckpoint { manifest, files })
     }
 
     /// The manifest of a dataset version as JSON, and its files.

@@ -183,6 +183,8 @@ impl Agent {
                 // Before the channels, which a busy program may never leave empty: the tick sends the heartbeats.
                 _ = tick.tick() => {
                     self.report_troubles();
+                    let released = self.supervisors.release_slots();
+                    self.step_all(released);
                     self.step(SessionInput::Tick);
                 }
                 Some(event) = self.link.events.recv() => self.handle_link_event(event)?,
@@ -354,7 +356,7 @@ impl Agent {
                     vec![]
                 }
                 SessionAction::UploadAgain { id, chunks } => {
-                    self.supervisors.upload_again(id, chunks);
+                    self.supervisors.upload_again(id, chunks, &self.session);
                     vec![]
                 }
                 SessionAction::Exit => {

@@ -5,6 +5,7 @@ mod attempt;
 mod events;
 mod health;
 mod keep;
+mod release;
 mod reupload;
 mod unsent;
 mod uploads;
@@ -82,7 +83,8 @@ pub(super) struct SlotSupervisors {
 
 struct SlotSupervisor {
     orders: mpsc::Sender<SlotOrder>,
-    attempt: Option<ActiveAttempt>,
+    /// All but the last one have released the slot, and only upload.
+    attempts: Vec<ActiveAttempt>,
     preparing: Option<Preparing>,
     /// How many attempts in a row it has handed back.
     hand_backs: u32,
@@ -106,7 +108,7 @@ impl SlotSupervisors {
     ) -> SlotSupervisors {
         let supervisor = |orders| SlotSupervisor {
             orders,
-            attempt: None,
+            attempts: Vec::new(),
             preparing: None,
             hand_backs: 0,
         };
@@ -138,15 +140,15 @@ impl SlotSupervisors {
             true => String::new(),
             false => format!("[{}] ", id.attempt.member()),
         };
-        let attempt = supervisor
-            .attempt
-            .insert(ActiveAttempt::new(id, log_prefix));
+        let index = supervisor.attempts.len();
+        supervisor.attempts.push(ActiveAttempt::new(id, log_prefix));
+        let attempt = &mut supervisor.attempts[index];
         attempt.epoch = from.map_or(0.0, |from| from.epoch as f64);
         let spec = match spec {
             Ok(spec) => spec,
             Err(detail) => {
                 attempt.end = Some(failed(Failure::Unusable, detail));
-                return self.advance(slot);
+                return self.advance(slot, id);
             }
         };
         attempt.limits = limits(&spec);
@@ -190,7 +192,8 @@ impl SlotSupervisors {
 
     /// Sends the order to begin to the slot's executor.
     fn send_begin(&mut self, slot: Slot, begin: Box<Begin>, pins: Vec<Pin>) -> Vec<SessionInput> {
-        let Some((orders, attempt)) = self.orders_and_attempt(slot, begin.order.id) else {
+        let id = begin.order.id;
+        let Some((orders, attempt)) = self.orders_and_attempt(slot, id) else {
             return vec![];
         };
         attempt.loading = None;
@@ -199,7 +202,7 @@ impl SlotSupervisors {
         if orders.try_send(SlotOrder::Begin { begin, limits }).is_err() {
             attempt.end = Some(failed(Failure::Io, "the slot accepts no orders"));
         }
-        self.advance(slot)
+        self.advance(slot, id)
     }
 
     /// Tells the executor to end an attempt. If the attempt is still loading, it ends at once.
@@ -209,7 +212,7 @@ impl SlotSupervisors {
             let has_yielded = attempt.end == Some(AttemptEnd::Yielded);
             if attempt.loading.take().is_some() || (has_yielded && !save) {
                 attempt.end = Some(AttemptEnd::on_order(save));
-            } else {
+            } else if !attempt.has_released_slot {
                 send_order(
                     orders,
                     slot,
@@ -217,7 +220,7 @@ impl SlotSupervisors {
                 );
             }
         }
-        self.advance(slot)
+        self.advance(slot, id)
     }
 
     /// Passes the member list of an attempt to its executor, unless the executor already has it.
@@ -238,7 +241,7 @@ impl SlotSupervisors {
 
     fn attempts(&self) -> impl Iterator<Item = &ActiveAttempt> {
         let supervisors = self.supervisors.iter();
-        supervisors.filter_map(|supervisor| supervisor.attempt.as_ref())
+        supervisors.flat_map(|supervisor| &supervisor.attempts)
     }
 
     /// Adds to a heartbeat what the attempts wait for, and the load of the GPUs.
@@ -316,7 +319,7 @@ impl SlotSupervisors {
                         self.make_room_if_write_failed(&end);
                     }
                 }
-                self.advance(slot)
+                self.advance(slot, id)
             }
             TaskResult::Uploaded { slot, id, result } => {
                 let mut inputs = Vec::new();
@@ -328,7 +331,7 @@ impl SlotSupervisors {
                         Err(error) => attempt.fail_upload(written.epoch, error),
                     }
                 }
-                inputs.extend(self.advance(slot));
+                inputs.extend(self.advance(slot, id));
                 inputs
             }
             TaskResult::UploadedAgain {
@@ -347,7 +350,7 @@ impl SlotSupervisors {
                 if let Some(attempt) = self.attempt(slot, id) {
                     attempt.diagnosis = Diagnosis::Done;
                 }
-                self.advance(slot)
+                self.advance(slot, id)
             }
             TaskResult::BlobLost(digest) => vec![SessionInput::BlobLost { digest }],
         }
@@ -384,9 +387,9 @@ impl SlotSupervisors {
     ) -> Option<(&mpsc::Sender<SlotOrder>, &mut ActiveAttempt)> {
         let supervisor = self.supervisors.get_mut(usize::from(slot.0))?;
         let attempt = supervisor
-            .attempt
-            .as_mut()
-            .filter(|attempt| attempt.id == id)?;
+            .attempts
+            .iter_mut()
+            .find(|attempt| attempt.id == id)?;
         Some((&supervisor.orders, attempt))
     }
 }

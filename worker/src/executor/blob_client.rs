@@ -1,16 +1,17 @@
 //! Downloads and uploads blobs through the agent's [`BlobSocket`]. Calls wait while the fleet is away, and fail once the attempt has ended.
 
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::sync::Arc;
 
 use bonfire_data::{BlobReader, Output, Sink};
-use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 
-use crate::protocol::frames::{BlobRequest, BlobResponse, BlobSocket, PART_BYTES_MAX, encode};
+use crate::protocol::frames::{
+    BlobRequest, BlobResponse, BlobSocket, PART_BYTES_MAX, UploadedFolder, encode,
+};
 
 impl BlobSocket {
     /// Downloads a blob, or a range of it.
@@ -24,7 +25,7 @@ impl BlobSocket {
         to: &mut impl Write,
     ) -> io::Result<()> {
         let mut stream = self.send(BlobRequest::Read { blob, range })?;
-        let bytes = read_response(&mut stream)?;
+        let bytes = read_response(&mut stream, &|_| Ok(()))?;
         match io::copy(&mut stream.take(bytes), to)? == bytes {
             true => Ok(()),
             false => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -40,13 +41,18 @@ impl BlobSocket {
         }))
     }
 
-    /// Begins the upload of a chunk of a checkpoint.
-    pub(super) fn begin_chunk(&self) -> io::Result<ChunkUpload> {
-        let upload = Upload(self.send(BlobRequest::WriteChunk)?);
-        Ok(ChunkUpload {
-            upload: BufWriter::with_capacity(PART_BYTES_MAX, upload),
-            hash: blake3::Hasher::new(),
-        })
+    /// See [`BlobRequest::WriteFolder`]. `on_progress` gets the uploaded bytes, and ends the upload with an error.
+    pub(super) fn upload_folder(
+        &self,
+        path: std::path::PathBuf,
+        is_last: bool,
+        on_progress: &dyn Fn(u64) -> io::Result<()>,
+    ) -> io::Result<UploadedFolder> {
+        let mut stream = self.send(BlobRequest::WriteFolder { path, is_last })?;
+        let bytes = read_response(&mut stream, on_progress)?;
+        Ok(serde_json::from_reader(io::BufReader::new(
+            stream.take(bytes),
+        ))?)
     }
 
     fn send(&self, request: BlobRequest) -> io::Result<UnixStream> {
@@ -59,15 +65,21 @@ impl BlobSocket {
 }
 
 /// Returns the number of bytes that follow.
-fn read_response(stream: &mut UnixStream) -> io::Result<u64> {
-    let mut length = [0; 4];
-    stream.read_exact(&mut length)?;
-    let mut frame = vec![0; u32::from_le_bytes(length) as usize];
-    stream.read_exact(&mut frame)?;
-    match postcard::from_bytes(&frame).map_err(|e| io::Error::other(e.to_string()))? {
-        BlobResponse::Done(bytes) => Ok(bytes),
-        BlobResponse::Gone(text) => Err(io::Error::new(io::ErrorKind::NotFound, text)),
-        BlobResponse::Failed(text) => Err(io::Error::other(text)),
+fn read_response(
+    stream: &mut UnixStream,
+    on_progress: &dyn Fn(u64) -> io::Result<()>,
+) -> io::Result<u64> {
+    loop {
+        let mut length = [0; 4];
+        stream.read_exact(&mut length)?;
+        let mut frame = vec![0; u32::from_le_bytes(length) as usize];
+        stream.read_exact(&mut frame)?;
+        match postcard::from_bytes(&frame).map_err(|e| io::Error::other(e.to_string()))? {
+            BlobResponse::Done(bytes) => return Ok(bytes),
+            BlobResponse::Sent(bytes) => on_progress(bytes)?,
+            BlobResponse::Gone(text) => return Err(io::Error::new(io::ErrorKind::NotFound, text)),
+            BlobResponse::Failed(text) => return Err(io::Error::other(text)),
+        }
     }
 }
 
@@ -80,34 +92,6 @@ impl BlobReader for BlobSocket {
     fn read_range(&self, blob: BlobRef, range: Range<u64>) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity((range.end - range.start) as usize);
         self.download(blob, Some(range), &mut bytes).map(|()| bytes)
-    }
-}
-
-/// A chunk on its way to the agent, which uploads it when it is complete. It is not held in memory.
-pub(super) struct ChunkUpload {
-    upload: BufWriter<Upload>,
-    hash: blake3::Hasher,
-}
-
-impl ChunkUpload {
-    /// Number of bytes so far.
-    pub fn bytes(&self) -> u64 {
-        self.hash.count()
-    }
-
-    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.hash.update(bytes);
-        self.upload.write_all(bytes)
-    }
-
-    /// Waits until the fleet has it.
-    pub fn finish(mut self) -> io::Result<BlobRef> {
-        self.upload.flush()?;
-        self.upload.get_mut().sync()?;
-        Ok(BlobRef {
-            digest: Digest(*self.hash.finalize().as_bytes()),
-            bytes: self.hash.count(),
-        })
     }
 }
 
@@ -131,6 +115,6 @@ impl Write for Upload {
 impl Sink for Upload {
     fn sync(&mut self) -> io::Result<()> {
         self.0.write_all(&0_u32.to_le_bytes())?;
-        read_response(&mut self.0).map(drop)
+        read_response(&mut self.0, &|_| Ok(())).map(drop)
     }
 }

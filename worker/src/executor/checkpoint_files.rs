@@ -1,4 +1,4 @@
-//! Writes checkpoints to files: the manifest and its chunks, all named by their digests. The digests are checked when the files are read.
+//! Writes checkpoints of built-in models to files: the manifest and its chunks, named by their digests, which reading checks.
 //!
 //! The files are not synced to disk, because the coordinator does that before it acknowledges an upload. If this machine fails before, the
 //! attempt is lost anyway.
@@ -15,12 +15,9 @@ use bonfire_domain::checkpoint::{
 use bonfire_domain::dataset::BlobRef;
 use bonfire_engine::{SavedPart, Sink, Snapshot};
 use bonfire_launch::files::blob_of;
-use bonfire_proto::wire::CHUNKS_MAX;
 
+use crate::protocol::draft::chunks_of;
 use crate::protocol::frames::LocalCheckpoint;
-
-/// Name of the part of a checkpoint that contains an archive of a program's files.
-pub const FILES_PART: &str = "files";
 
 /// Names of the parts. With several models, those of the second have names such as `weights.2`.
 const WEIGHTS: &str = "weights";
@@ -97,18 +94,6 @@ pub(super) fn write(
     written
 }
 
-/// All chunks of a checkpoint, without duplicates.
-///
-/// # Errors
-/// There are too many. The coordinator would refuse the checkpoint, and with it all later events of this worker.
-pub(super) fn chunks_of(manifest: &CheckpointManifest) -> io::Result<Vec<BlobRef>> {
-    let chunks: Vec<BlobRef> = manifest.chunks().into_iter().collect();
-    if chunks.len() > CHUNKS_MAX {
-        return Err(io::Error::other("it has more than 2 TiB, the maximum"));
-    }
-    Ok(chunks)
-}
-
 /// Splits the data of a snapshot into chunks, and writes each one.
 struct ChunkWriter<'a> {
     dir: &'a Path,
@@ -173,7 +158,6 @@ impl Sink for ChunkWriter<'_> {
         let name = match part {
             SavedPart::Weights => WEIGHTS,
             SavedPart::Optimizer => OPTIMIZER,
-            SavedPart::Files => FILES_PART,
         };
         self.parts.push(CheckpointPart {
             name: part_name(name, self.model),
@@ -228,7 +212,7 @@ fn write_blob(
 }
 
 /// Repeats an operation while the disk is full and `on_full_disk` returns true.
-fn retry_if_full(
+pub(super) fn retry_if_full(
     on_full_disk: &mut dyn FnMut(&io::Error) -> bool,
     mut operation: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
@@ -272,7 +256,7 @@ pub(super) fn read<T>(
 }
 
 /// Reads a part of a checkpoint from the files of its chunks. Each chunk is checked before its first byte is passed on.
-pub(super) struct PartReader<'a> {
+struct PartReader<'a> {
     checkpoint: &'a LocalCheckpoint,
     chunks: std::slice::Iter<'a, BlobRef>,
     current: Option<(Digest, BufReader<File>)>,

@@ -186,8 +186,15 @@ pub enum BlobRequest {
     },
     /// Parts of the blob follow the request, each after its length as a `u32` (little-endian). An empty part ends the blob.
     Write,
-    /// Like `Write`, for a chunk of a checkpoint. It is not kept for the rest of the attempt.
-    WriteChunk,
+    /// Uploads a worker's share of a checkpoint. An [`UploadedFolder`] follows the response. `is_last`: the archive ends with this share.
+    WriteFolder { path: PathBuf, is_last: bool },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct UploadedFolder {
+    pub chunks: Vec<BlobRef>,
+    /// What tells files with different content apart, by their paths in the folder.
+    pub files: std::collections::BTreeMap<PathBuf, BlobRef>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -197,6 +204,8 @@ pub enum BlobResponse {
     /// The fleet has no intact copy.
     Gone(String),
     Failed(String),
+    /// Before the response to `WriteFolder`: so many bytes are uploaded.
+    Sent(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -341,8 +350,19 @@ pub struct WrittenCheckpoint {
     /// `None` for a trial without state.
     pub manifest: Option<BlobRef>,
     pub chunks: Vec<BlobRef>,
-    /// Whether only the manifest is in `dir`, because the workers of a program have uploaded their own files.
-    pub are_chunks_uploaded: bool,
+    pub content: Content,
+}
+
+/// What the folder of a written checkpoint has. Files of unsent results have the first two as `false` and `true`.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Content {
+    Chunks,
+    /// The workers of a program have uploaded their own files.
+    Manifest,
+    /// See `draft.rs`. The checkpoint gets its manifest and its chunks with the upload.
+    Files {
+        bytes: u64,
+    },
 }
 
 /// Why a message cannot be encoded or decoded.

@@ -16,14 +16,14 @@ const NAMES: &str = "checkpoint-names";
 const SAVED: &str = "saved-files";
 /// The paths in the working directory from which checkpoints were made. `bonfire.save` writes to this file, too.
 const SOURCES: &str = "saved-paths";
-/// The checkpoints that the executor has handed to the agent.
+/// The checkpoints of a program that have a manifest.
 const PACKED: &str = "packed-checkpoints";
 
 /// Folders in the attempt's folder: copies that are to become checkpoints, the parts of shared checkpoints, and a container's home.
 pub const SAVES: &str = "saves";
 pub const SHARDS: &str = "shards";
 pub const HOME: &str = "home";
-/// The start of the name of a folder with the chunks of a checkpoint.
+/// The start of the name of a folder with a checkpoint that waits for its upload.
 pub const CHUNKS_PREFIX: &str = "checkpoint-";
 
 /// The folder in the working directory with the checkpoint that is the best one if the others have the wrong values.
@@ -122,7 +122,7 @@ pub fn checkpoint_sources(spool: &Path) -> BTreeSet<PathBuf> {
     String::from_utf8_lossy(&bytes).lines().map(plain).collect()
 }
 
-/// A checkpoint of a program. Its chunks and its manifest are in `folder` until they are uploaded.
+/// A checkpoint of a program. What is not uploaded yet is in `folder`.
 #[derive(Serialize, Deserialize)]
 pub struct PackedCheckpoint {
     /// Relative to the attempt's folder.
@@ -131,10 +131,16 @@ pub struct PackedCheckpoint {
     pub manifest: BlobRef,
 }
 
-pub fn note_packed(spool: &Path, checkpoint: &PackedCheckpoint) {
+/// `folder`: in the attempt's folder.
+pub fn note_packed(folder: &Path, step: u64, manifest: BlobRef) {
+    let checkpoint = PackedCheckpoint {
+        folder: folder.file_name().unwrap_or_default().into(),
+        step,
+        manifest,
+    };
     append(
-        &spool.join(PACKED),
-        &(serde_json::to_string(checkpoint).unwrap_or_default() + "\n"),
+        &folder.with_file_name(PACKED),
+        &(serde_json::to_string(&checkpoint).unwrap_or_default() + "\n"),
     );
 }
 

@@ -50,13 +50,18 @@ impl WorkerState {
         self.info.worker
     }
 
-    /// Whether this attempt, or member of one, has a slot of the worker.
+    /// Whether this attempt, or member of one, is on the worker.
     pub fn has_attempt(&self, id: AttemptId) -> bool {
         self.attempts().any(|(_, attempt)| attempt == id)
     }
 
-    /// The attempts on all slots, running and next.
+    /// The attempts that run, are next, or only upload.
     pub fn attempts(&self) -> impl Iterator<Item = (Slot, AttemptId)> + '_ {
+        self.named.uploading.iter().copied().chain(self.holders())
+    }
+
+    /// The attempts that hold slots: running and next.
+    pub(crate) fn holders(&self) -> impl Iterator<Item = (Slot, AttemptId)> + '_ {
         self.slots
             .iter()
             .flat_map(|(slot, queue)| queue.iter().map(move |id| (*slot, *id)))
@@ -131,11 +136,31 @@ impl Fleet {
     pub(super) fn free_slot(&mut self, worker: WorkerId, id: AttemptId) -> Option<SlotId> {
         let state = self.workers.get_mut(&worker)?;
         state.scattered.remove(&id);
+        if let Some((slot, _)) = state
+            .named
+            .uploading
+            .extract_if(.., |(_, other)| *other == id)
+            .next()
+        {
+            return Some(SlotId { worker, slot });
+        }
         let mut slots = state.slots.iter_mut();
         let (slot, queue) = slots.find(|(_, queue)| queue.contains(&id))?;
         queue.retain(|other| *other != id);
         let slot = *slot;
         Some(SlotId { worker, slot })
+    }
+
+    /// Lets other attempts use the slots of a member that only uploads.
+    pub(super) fn release_slot(&mut self, worker: WorkerId, id: AttemptId) -> Option<Effect> {
+        let state = self.workers.get_mut(&worker)?;
+        let (slot, queue) = state
+            .slots
+            .iter_mut()
+            .find(|(_, queue)| queue.contains(&id))?;
+        queue.retain(|other| *other != id);
+        state.named.uploading.push((*slot, id));
+        Some(Effect::WorkerChanged { worker })
     }
 
     /// Records the crash of an executor. Returns an effect if the worker is now suspected.

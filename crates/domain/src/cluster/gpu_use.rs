@@ -73,6 +73,7 @@ pub(super) fn workers_of(command: &Command) -> Option<(Vec<WorkerId>, WallMs)> {
         }
         Command::ResumeAttempt { members, at } => (vec![members.first()?.1.worker], *at),
         Command::Report { worker, at, .. }
+        | Command::ReleaseSlot { worker, at, .. }
         | Command::Lose { worker, at }
         | Command::EndJob { worker, at } => (vec![*worker], *at),
         _ => return None,

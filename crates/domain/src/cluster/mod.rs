@@ -280,6 +280,9 @@ impl Cluster {
                 metrics,
                 at,
             } => self.tell(id, report, metrics, at),
+            Command::ReleaseSlot { worker, id, .. } => {
+                Ok(Vec::from_iter(self.fleet.release_slot(worker, id)))
+            }
             Command::Deliver { delivery, at } => self.deliver(*delivery, at),
             Command::AddArtifact {
                 trial,

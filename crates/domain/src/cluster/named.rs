@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::outputs::Outputs;
 use super::{Cluster, SnapshotError};
-use crate::id::{SweepId, WorkerId};
+use crate::id::{AttemptId, Slot, SweepId, WorkerId};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -26,7 +26,10 @@ pub(crate) struct SweepFields {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct WorkerFields {}
+pub(crate) struct WorkerFields {
+    /// Members that only upload, with the slots that they had.
+    pub uploading: Vec<(Slot, AttemptId)>,
+}
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

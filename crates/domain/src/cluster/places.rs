@@ -15,7 +15,7 @@ impl Cluster {
         &'a self,
         worker: &'a WorkerState,
     ) -> impl Iterator<Item = (AttemptId, &'a Sweep, Place)> {
-        worker.attempts().filter_map(move |(slot, id)| {
+        worker.holders().filter_map(move |(slot, id)| {
             let sweep = self.sweep(id.trial.sweep)?;
             Some((id, sweep, place_of(worker, Some(sweep), slot, id)))
         })
@@ -86,7 +86,7 @@ impl Cluster {
             place.slots.len() == 1 && sweep.is_none_or(|sweep| sweep.spec.resources.workers == 1)
         };
         let may_wait = is_single(self.sweep(trial.sweep), place);
-        let is_taken = worker.attempts().any(|(first, id)| {
+        let is_taken = worker.holders().any(|(first, id)| {
             let sweep = self.sweep(id.trial.sweep);
             let used = place_of(worker, sweep, first, id);
             used.overlaps(place) && !(may_wait && is_single(sweep, &used))

@@ -63,7 +63,8 @@ impl Cluster {
         let queue = trial
             .slot
             .and_then(|slot| self.worker(slot.worker)?.slots.get(&slot.slot));
-        let first = queue.and_then(|queue| queue.first());
-        first.is_some_and(|first| first.trial != sweep.id_of(trial.number))
+        let mut waiting = queue.into_iter().flatten().skip(1);
+        waiting.any(|id| id.trial == sweep.id_of(trial.number))
+            && queue.is_some_and(|queue| queue[0].trial != sweep.id_of(trial.number))
     }
 }

@@ -61,6 +61,8 @@ pub enum ExecutorEvent {
     Ready,
     /// An event for the leader. A checkpoint is already uploaded. After `Ended`, the executor can run another attempt.
     Report(WorkerEvent),
+    /// The attempt only uploads, so the executor can run another one. The end of the attempt is reported later.
+    Released,
     /// The executor has ended, and with it the attempt.
     Died { end: AttemptEnd },
 }

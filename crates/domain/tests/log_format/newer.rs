@@ -82,6 +82,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
     };
     vec![
         ("deliver", deliver(id, BlobRef { digest, bytes: 4 }, at)),
+        ("release-slot", Command::ReleaseSlot { worker, id, at }),
         ("evict", evict),
         ("close", Command::Close(closure)),
         ("reopen", Command::Reopen { worker, device }),

@@ -411,8 +411,6 @@ pub trait Sink {
 pub enum SavedPart {
     Weights,
     Optimizer,
-    /// An archive of the files that a user's program saved.
-    Files,
 }
 
 /// A model between two steps, as two safetensors files.
@@ -443,7 +441,6 @@ impl Saved {
                 let part = match self.part {
                     SavedPart::Weights => &mut self.saved.weights,
                     SavedPart::Optimizer => &mut self.saved.optimizer,
-                    SavedPart::Files => return Ok(()), // only programs of users save files
                 };
                 part.extend_from_slice(bytes);
                 Ok(())

@@ -1,6 +1,7 @@
 //! Downloads and uploads blobs. While the coordinator cannot be reached, calls are repeated until the caller gives up.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,6 +36,8 @@ pub enum FetchError {
     Gone { digest: Digest, reason: String },
     #[error("cannot store blob {}: {source}", digest.short())]
     Disk { digest: Digest, source: io::Error },
+    #[error("the files of a checkpoint: {0}")]
+    Files(io::Error),
     #[error("{0}")]
     Call(ClientError),
     #[error("the worker is shutting down")]
@@ -169,6 +172,25 @@ impl BlobFetcher {
         Ok(())
     }
 
+    /// Downloads a blob to its place in a file.
+    ///
+    /// # Errors
+    /// As for [`BlobFetcher::fetch`].
+    pub async fn fetch_into(
+        &self,
+        blob: BlobRef,
+        path: &Path,
+        offset: u64,
+    ) -> Result<(), FetchError> {
+        let get = self.call(|coordinator| async move {
+            coordinator
+                .blobs
+                .get_into(blob.digest, path, offset..offset + blob.bytes)
+                .await
+        });
+        get.await.map_err(|error| blob_error(blob.digest, error))
+    }
+
     /// Calls [`Cache::has_intact`] on another thread, because it may have to compute the digest.
     pub async fn has_intact(&self, blob: BlobRef, recheck: bool) -> bool {
         let cache = self.cache.clone();
@@ -211,28 +233,33 @@ impl BlobFetcher {
         }
     }
 
-    /// Calls `transfer` for each blob, several at a time if the fleet has an object store. Ends at the first error.
-    pub async fn transfer_all<F>(
+    /// Calls `transfer` for each blob, several at a time, and returns the results in the same order. Ends at the first error.
+    pub async fn transfer_all<B, T: Send + 'static, F>(
         &self,
-        blobs: Vec<BlobRef>,
-        transfer: impl Fn(BlobFetcher, BlobRef) -> F,
-    ) -> Result<(), FetchError>
+        blobs: Vec<B>,
+        transfer: impl Fn(BlobFetcher, B) -> F,
+    ) -> Result<Vec<T>, FetchError>
     where
-        F: Future<Output = Result<(), FetchError>> + Send + 'static,
+        F: Future<Output = Result<T, FetchError>> + Send + 'static,
     {
-        let (mut blobs, mut running) = (blobs.into_iter(), JoinSet::new());
+        let (mut blobs, mut running, mut results) = (
+            blobs.into_iter().enumerate(),
+            JoinSet::new(),
+            std::collections::BTreeMap::new(),
+        );
         loop {
             let limit = self
                 .upstream
                 .borrow()
                 .as_ref()
                 .map_or(1, |c| c.blobs.transfers_max());
-            for blob in blobs.by_ref().take(limit.saturating_sub(running.len())) {
-                running.spawn(transfer(self.clone(), blob));
+            for (index, blob) in blobs.by_ref().take(limit.saturating_sub(running.len())) {
+                let transfer = transfer(self.clone(), blob);
+                running.spawn(async move { Ok((index, transfer.await?)) });
             }
             match running.join_next().await {
-                Some(result) => result.unwrap_or(Err(FetchError::ShuttingDown))?,
-                None => return Ok(()),
+                Some(result) => results.extend([result.unwrap_or(Err(FetchError::ShuttingDown))?]),
+                None => return Ok(results.into_values().collect()),
             }
         }
     }
@@ -242,13 +269,29 @@ impl BlobFetcher {
     /// # Errors
     /// [`FetchError::Call`]: the file does not match its digest, or cannot be read.
     pub async fn upload(&self, digest: Digest, path: &Path) -> Result<(), FetchError> {
+        let bytes = tokio::fs::metadata(path).await.map_or(0, |file| file.len());
+        self.upload_range(digest, path, 0..bytes).await
+    }
+
+    /// Like [`BlobFetcher::upload`], for a part of a file.
+    pub async fn upload_range(
+        &self,
+        digest: Digest,
+        path: &Path,
+        range: Range<u64>,
+    ) -> Result<(), FetchError> {
         let count = self.upload_counter();
         let put = self.call(|coordinator| {
-            let blobs = coordinator.blobs.with_progress(Arc::clone(&count));
-            async move { blobs.put_file(digest, path).await }
+            let (blobs, range) = (
+                coordinator.blobs.with_progress(Arc::clone(&count)),
+                range.clone(),
+            );
+            async move { blobs.put_range(digest, path, range).await }
         });
         put.await?;
-        count(tokio::fs::metadata(path).await.map_or(0, |file| file.len()));
+        count(range.end - range.start);
+        // The bytes may have waited in the buffers of the network, so the answer is progress, too.
+        self.sent_bytes.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 

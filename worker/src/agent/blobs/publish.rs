@@ -1,13 +1,24 @@
 //! Uploads checkpoints: the chunks and the manifest. The checkpoint is reported afterwards.
 
+use std::path::{Path, PathBuf};
+
 use bonfire_domain::Digest;
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::dataset::BlobRef;
 
+use super::archive::{self, on_disk};
+use super::cache::Cache;
 use super::fetcher::{BlobFetcher, FetchError};
 use super::remove;
 use crate::machine::clock;
-use crate::protocol::frames::WrittenCheckpoint;
+use crate::protocol::draft::{Draft, PARTS, add_parts, check_unchanged, chunks_of, write_manifest};
+use crate::protocol::frames::{Content, WrittenCheckpoint};
+use crate::protocol::spool::note_packed;
+
+/// Where the cache may have the folder of a program's checkpoint. The digest of the manifest pins it.
+pub fn kept_files(cache: &Cache, manifest: Digest) -> PathBuf {
+    cache.derived_path(manifest, manifest)
+}
 
 /// Uploads a checkpoint, and moves its files into the cache.
 ///
@@ -15,11 +26,16 @@ use crate::protocol::frames::WrittenCheckpoint;
 /// [`FetchError`]: the checkpoint is lost, and training continues without it.
 pub async fn upload(
     fetcher: &BlobFetcher,
-    written: WrittenCheckpoint,
+    mut written: WrittenCheckpoint,
 ) -> Result<Checkpoint, FetchError> {
     let mut files: Vec<BlobRef> = written.chunks.clone();
-    if written.are_chunks_uploaded {
-        files.clear();
+    match written.content {
+        Content::Chunks => {}
+        Content::Manifest => files.clear(),
+        Content::Files { .. } => {
+            let (manifest, chunks) = upload_draft(fetcher, written.dir.clone()).await?;
+            (written.manifest, written.chunks) = (Some(manifest), chunks);
+        }
     }
     files.extend(written.manifest);
     let path = |blob: &BlobRef| written.dir.join(blob.digest.hex());
@@ -37,8 +53,48 @@ pub async fn upload(
             source,
         })?;
     }
+    if let (Content::Files { bytes }, Some(manifest)) = (written.content, written.manifest) {
+        note_packed(&written.dir, written.step, manifest);
+        // Without that, a restart on this worker downloads the files.
+        let _ = Cache::insert_folder(
+            &written.dir,
+            &kept_files(&fetcher.cache, manifest.digest),
+            bytes,
+        );
+    }
     remove(&written.dir).await;
     Ok(checkpoint(&written))
+}
+
+/// Uploads the chunks of a [`Draft`], and writes the manifest into its folder. Returns both.
+async fn upload_draft(
+    fetcher: &BlobFetcher,
+    folder: PathBuf,
+) -> Result<(BlobRef, Vec<BlobRef>), FetchError> {
+    let parts = upload_parts(fetcher, &folder).await?;
+    on_disk(move || {
+        let Draft {
+            mut manifest,
+            versions,
+        } = Draft::read(&folder)?;
+        check_unchanged(&folder, &versions)?;
+        add_parts(&mut manifest, parts);
+        Ok((write_manifest(&folder, &manifest)?, chunks_of(&manifest)?))
+    })
+    .await
+}
+
+async fn upload_parts(
+    fetcher: &BlobFetcher,
+    folder: &Path,
+) -> Result<[Vec<BlobRef>; 2], FetchError> {
+    let mut parts = [Vec::new(), Vec::new()];
+    for (chunks, folder) in parts.iter_mut().zip(PARTS.map(|part| folder.join(part))) {
+        if folder.exists() {
+            *chunks = archive::upload(fetcher, folder).await?;
+        }
+    }
+    Ok(parts)
 }
 
 /// Describes a written checkpoint for the coordinator.
@@ -54,12 +110,25 @@ pub fn checkpoint(written: &WrittenCheckpoint) -> Checkpoint {
     }
 }
 
-/// Uploads blobs again that the coordinator deleted before their checkpoint was published.
+/// Uploads blobs again that the coordinator deleted before their checkpoint was published. `manifests`: of such checkpoints.
 ///
 /// # Errors
 /// [`FetchError::Gone`] if the cache has no intact copy of one of them any more.
-pub async fn upload_again(fetcher: &BlobFetcher, chunks: &[Digest]) -> Result<(), FetchError> {
-    for digest in chunks.iter().copied() {
+pub async fn upload_again(
+    fetcher: &BlobFetcher,
+    mut chunks: Vec<Digest>,
+    manifests: Vec<Digest>,
+) -> Result<(), FetchError> {
+    for manifest in manifests {
+        let _turn = fetcher.cache.transfer_lock(manifest).lock_owned().await;
+        // After an error, the chunks count as missing.
+        let sent = upload_parts(fetcher, &kept_files(&fetcher.cache, manifest))
+            .await
+            .unwrap_or_default()
+            .concat();
+        chunks.retain(|digest| sent.iter().all(|chunk| chunk.digest != *digest));
+    }
+    for digest in chunks {
         // The coordinator repeats the order until the upload is complete.
         let lock = fetcher.cache.transfer_lock(digest);
         let _guard = lock.lock().await;

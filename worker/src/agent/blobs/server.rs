@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, SocketAddr};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -21,13 +22,15 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::cache::Pin;
 use super::fetcher::{BlobFetcher, FetchError};
-use super::on_cache;
+use super::{archive, on_cache};
 use crate::machine;
 use crate::protocol::frames::{BlobRequest, BlobResponse, BlobSocket, PART_BYTES_MAX, encode};
 
 /// Maximum number of connections that are served at a time. An executor has up to 16 for each fold.
 const CONNECTIONS_MAX: usize = 128;
-const REQUEST_BYTES_MAX: usize = 256;
+const REQUEST_BYTES_MAX: usize = 8_192;
+/// Time between two reports of how much of a folder is uploaded.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time until a connection has sent its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a connection could not be accepted, for example because too many files are open.
@@ -116,6 +119,12 @@ async fn read_part(stream: &mut UnixStream, bytes_max: usize) -> io::Result<Vec<
     Ok(part)
 }
 
+async fn respond(stream: &mut UnixStream, response: &BlobResponse) -> io::Result<()> {
+    let mut frame = Vec::new();
+    encode(response, &mut frame).map_err(io::Error::other)?;
+    stream.write_all(&frame).await
+}
+
 impl Transfers {
     /// After an error, the connection is closed, which the executor notices.
     async fn answer(self: Arc<Self>, mut stream: UnixStream) -> io::Result<()> {
@@ -124,11 +133,12 @@ impl Transfers {
         let request = postcard::from_bytes::<(u128, BlobRequest)>(&frame).ok();
         let result = match request.filter(|(secret, _)| *secret == self.secret) {
             Some((_, BlobRequest::Read { blob, range })) => self.download(blob, range).await,
-            Some((_, request @ (BlobRequest::Write | BlobRequest::WriteChunk))) => {
-                let received = self.receive(&mut stream).await?;
-                self.upload(received, request == BlobRequest::Write)
-                    .await
-                    .map(|()| Bytes::new())
+            Some((_, BlobRequest::Write)) => self
+                .upload(self.receive(&mut stream).await?)
+                .await
+                .map(|()| Bytes::new()),
+            Some((_, BlobRequest::WriteFolder { path, is_last })) => {
+                self.upload_folder(&mut stream, path, is_last).await?
             }
             None => return Err(io::ErrorKind::InvalidData.into()),
         };
@@ -140,10 +150,33 @@ impl Transfers {
             }
             Err(error) => BlobResponse::Failed(error.to_string()),
         };
-        let mut frame = Vec::new();
-        encode(&response, &mut frame).map_err(io::Error::other)?;
-        stream.write_all(&frame).await?;
+        respond(&mut stream, &response).await?;
         stream.write_all(&result.unwrap_or_default()).await
+    }
+
+    /// Ends with the outer error if the executor closes the connection.
+    async fn upload_folder(
+        &self,
+        stream: &mut UnixStream,
+        path: PathBuf,
+        is_last: bool,
+    ) -> io::Result<Result<Bytes, FetchError>> {
+        let mut fetcher = self.fetcher.clone();
+        fetcher.left_bytes = Arc::new(AtomicU64::new(u64::MAX));
+        let mut upload = std::pin::pin!(archive::upload_share(&fetcher, path, is_last));
+        loop {
+            match tokio::time::timeout(PROGRESS_INTERVAL, &mut upload).await {
+                Ok(Ok(uploaded)) => return Ok(Ok(serde_json::to_vec(&uploaded)?.into())),
+                Ok(Err(error)) => return Ok(Err(error)),
+                Err(_) => {
+                    respond(
+                        stream,
+                        &BlobResponse::Sent(u64::MAX - fetcher.left_bytes.load(Ordering::Relaxed)),
+                    )
+                    .await?
+                }
+            }
+        }
     }
 
     async fn download(
@@ -204,8 +237,7 @@ impl Transfers {
         })
     }
 
-    /// `is_kept`: whether the attempt needs it up to its end.
-    async fn upload(&self, received: Received, is_kept: bool) -> Result<(), FetchError> {
+    async fn upload(&self, received: Received) -> Result<(), FetchError> {
         let uploaded = match &received {
             Received::Memory(bytes) => {
                 let put = self
@@ -224,9 +256,7 @@ impl Transfers {
                 (blob.digest, pin.await.ok().flatten())
             }
         };
-        if is_kept {
-            lock(&self.uploaded).push(uploaded);
-        }
+        lock(&self.uploaded).push(uploaded);
         Ok(())
     }
 

@@ -22,6 +22,16 @@ impl Loader {
         self.host.outputs.clone()
     }
 
+    /// How many members of an attempt on this worker have a lower rank than this one.
+    pub(super) fn members_before(&self, order: &StartOrder) -> usize {
+        let here = order
+            .members
+            .iter()
+            .filter(|member| member.slot.worker == self.host.worker);
+        here.filter(|member| member.number < order.id.attempt.member())
+            .count()
+    }
+
     /// Waits while an earlier attempt of the trial still runs here, or uploads its files.
     pub(super) async fn take_folder(
         &self,
@@ -29,12 +39,9 @@ impl Loader {
         program: &Program,
     ) -> io::Result<TrialFolder> {
         // Members are counted on this worker, so that the first one has the same path whatever its rank is.
-        let is_before = |number: u16| number < order.id.attempt.member();
-        let members = order.members.iter();
-        let before = members.filter(|m| m.slot.worker == self.host.worker && is_before(m.number));
         // Unlike the id of the trial, its name stays when the fleet is restored.
         let trial = Digest::of(order.label.as_bytes()).short();
-        let name = format!("{TRIAL_PREFIX}{trial}-{}", before.count());
+        let name = format!("{TRIAL_PREFIX}{trial}-{}", self.members_before(order));
         let path = self.host.spool.join(name);
         let lock = {
             let mut locks = self.folders.lock().unwrap_or_else(PoisonError::into_inner);

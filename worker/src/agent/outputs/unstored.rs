@@ -1,27 +1,33 @@
 //! Turns checkpoints that did not reach the fleet back into files. The program may have overwritten or deleted its own files since.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::path::PathBuf;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bonfire_domain::checkpoint::CheckpointManifest;
-use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::outputs::AttemptFacts;
-use bonfire_launch::files::{blob_of, remove};
+use bonfire_launch::files::{move_into, remove};
 
 use super::blocking;
 use super::folder::Folder;
-use super::list::UNSTORED;
+use super::list::{UNSTORED, entries};
+use crate::agent::blobs::archive::restore;
 use crate::agent::blobs::fetcher::BlobFetcher;
+use crate::agent::blobs::publish::kept_files;
+use crate::protocol::draft::{Draft, PARTS};
 use crate::protocol::spool::{PackedCheckpoint, packed_checkpoints};
 
-/// If a checkpoint cannot be unpacked, its chunks stay, and are outputs themselves.
+/// What cannot be moved or unpacked stays, and is an output under another name.
 pub(super) async fn unpack_all(fetcher: &BlobFetcher, folder: &Folder, facts: &AttemptFacts) {
+    let spool = folder.spool.clone();
+    // Most entries are no checkpoints.
+    blocking(move || entries(&spool).for_each(|path| drop(move_draft(&spool, &path)))).await;
     for checkpoint in packed_checkpoints(&folder.spool) {
         // An uploaded checkpoint has no folder any more. But the coordinator has ignored its event if the worker counted as lost.
         let is_waiting = folder.spool.join(&checkpoint.folder).exists();
         if (is_waiting || Some(checkpoint.step) > facts.newest_step)
-            && let Err(error) = unpack(fetcher, folder, &checkpoint).await
+            && let Err(error) = unpack(fetcher, &folder.spool, &checkpoint).await
             && is_waiting
         {
             tracing::warn!(step = checkpoint.step, %error, "cannot unpack a checkpoint that was not stored; its chunks are kept");
@@ -29,86 +35,61 @@ pub(super) async fn unpack_all(fetcher: &BlobFetcher, folder: &Folder, facts: &A
     }
 }
 
+fn place_of(spool: &Path, manifest: &CheckpointManifest) -> io::Result<PathBuf> {
+    fs::create_dir_all(spool.join(UNSTORED))?;
+    Ok(spool
+        .join(UNSTORED)
+        .join(format!("epoch-{}-step-{}", manifest.epoch, manifest.step)))
+}
+
+fn move_draft(spool: &Path, folder: &Path) -> io::Result<()> {
+    let to = place_of(spool, &Draft::read(folder)?.manifest)?;
+    let mut parts = PARTS
+        .iter()
+        .map(|part| folder.join(part))
+        .filter(|part| part.exists());
+    parts.try_for_each(|part| move_into(&part, &to))?;
+    remove(folder)
+}
+
 async fn unpack(
     fetcher: &BlobFetcher,
-    folder: &Folder,
+    spool: &Path,
     checkpoint: &PackedCheckpoint,
 ) -> io::Result<()> {
-    let own = folder.spool.join(&checkpoint.folder);
-    let manifest = fs::read(find(fetcher, &own, checkpoint.manifest).await?)?;
-    let manifest: CheckpointManifest = serde_json::from_slice(&manifest)?;
-    let _pin = fetcher.cache.pin(
-        manifest
-            .parts
-            .iter()
-            .flat_map(|part| &part.chunks)
-            .map(|chunk| chunk.digest)
-            .collect::<Vec<_>>(),
+    let (own, cache, digest) = (
+        spool.join(&checkpoint.folder),
+        &fetcher.cache,
+        checkpoint.manifest.digest,
     );
-    let mut parts = Vec::new();
-    for part in &manifest.parts {
-        let mut chunks = Vec::new();
-        for chunk in &part.chunks {
-            chunks.push((*chunk, find(fetcher, &own, *chunk).await?));
-        }
-        parts.push(Chunks {
-            rest: chunks.into_iter(),
-            current: None,
-        });
+    // The manifest of a shared checkpoint waits here, and so do the chunks that an earlier version has written.
+    let waiting = Vec::from_iter(
+        entries(&own).filter_map(|path| bonfire_domain::Digest::parse(path.file_name()?.to_str()?)),
+    );
+    let _pin = cache.pin(waiting.iter().copied().chain([digest]));
+    for digest in waiting {
+        // The cache may have the blob already. Each blob is checked before it is used.
+        let _ = fs::hard_link(own.join(digest.hex()), cache.path(digest));
     }
-    let (partial, unstored) = (folder.spool.join("unpacking"), folder.spool.join(UNSTORED));
+    fetcher
+        .fetch(checkpoint.manifest, true)
+        .await
+        .map_err(io::Error::other)?;
+    let manifest: CheckpointManifest = serde_json::from_slice(&fs::read(cache.path(digest))?)?;
+    let partial = spool.join("unpacking");
+    crate::agent::blobs::remove(&partial).await;
+    let parts = Vec::from_iter(manifest.parts.iter().map(|part| (part, partial.as_path())));
+    let unpacked = restore::unpack(fetcher, &parts, &kept_files(cache, digest), &|| {
+        Arc::new(|_| {})
+    })
+    .await;
+    let to = place_of(spool, &manifest);
     blocking(move || {
-        let name = format!("epoch-{}-step-{}", manifest.epoch, manifest.step);
-        let unpacked = remove(&partial).and_then(|()| {
-            parts
-                .into_iter()
-                .try_for_each(|part| tar::Archive::new(part).unpack(&partial))
-        });
         let moved = unpacked
-            .and_then(|()| fs::create_dir_all(&unstored))
-            .and_then(|()| fs::rename(&partial, unstored.join(name)));
+            .map_err(io::Error::other)
+            .and_then(|()| fs::rename(&partial, to?));
         moved.inspect_err(|_| drop(remove(&partial)))?;
         remove(&own)
     })
     .await
-}
-
-/// The file of a blob: in the checkpoint's own folder, or in the cache.
-async fn find(fetcher: &BlobFetcher, own: &std::path::Path, blob: BlobRef) -> io::Result<PathBuf> {
-    let path = own.join(blob.digest.hex());
-    if path.exists() {
-        return Ok(path);
-    }
-    fetcher.fetch(blob, false).await.map_err(io::Error::other)?;
-    Ok(fetcher.cache.path(blob.digest))
-}
-
-/// Reads chunks one after the other. Checks each one first, because the machine may have lost its power before it had written the chunk.
-struct Chunks {
-    rest: std::vec::IntoIter<(BlobRef, PathBuf)>,
-    current: Option<File>,
-}
-
-impl Read for Chunks {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let count = self
-                .current
-                .as_mut()
-                .map_or(Ok(0), |file| file.read(buffer))?;
-            if count > 0 || buffer.is_empty() {
-                return Ok(count);
-            }
-            let Some((blob, path)) = self.rest.next() else {
-                return Ok(0);
-            };
-            if blob_of(&path)? != blob {
-                return Err(io::Error::other(format!(
-                    "the chunk {} is damaged",
-                    blob.digest.short()
-                )));
-            }
-            self.current = Some(File::open(path)?);
-        }
-    }
 }

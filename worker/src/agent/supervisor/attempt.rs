@@ -71,6 +71,8 @@ pub(super) struct ActiveAttempt {
     pub(super) log_prefix: String,
     /// Set when the executor has finished. Reported after the last upload.
     pub(super) end: Option<AttemptEnd>,
+    /// Whether the next attempt may use its slot. The slot must get no further orders for it.
+    pub(super) has_released_slot: bool,
     pub(super) diagnosis: Diagnosis,
     pub(super) retention: QueueRetention,
 }
@@ -101,6 +103,7 @@ impl ActiveAttempt {
             no_space_at: None,
             log_prefix,
             end: None,
+            has_released_slot: false,
             diagnosis: Diagnosis::default(),
             retention: QueueRetention::default(),
         }

@@ -38,7 +38,7 @@ impl SlotSupervisors {
                 if let Some(attempt) = self.attempt(slot, id) {
                     attempt.end = Some(end);
                 }
-                return self.advance(slot);
+                return self.advance(slot, id);
             }
             (_, None) => {}
         }
@@ -155,7 +155,7 @@ impl SlotSupervisors {
                         tokio::spawn(async move { remove(&folder).await });
                     }
                 }
-                return self.advance(slot);
+                return self.advance(slot, id);
             }
             (ExecutorMessage::CheckpointValue { step, value }, Some(id)) => {
                 let attempt = self.attempt(slot, id);
@@ -187,7 +187,7 @@ impl SlotSupervisors {
                 if let Some(attempt) = self.attempt(slot, id) {
                     attempt.end = Some(end);
                 }
-                return self.advance(slot);
+                return self.advance(slot, id);
             }
             (ExecutorMessage::Progress, _) | (_, None) => {}
         }

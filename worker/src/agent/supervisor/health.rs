@@ -57,7 +57,7 @@ pub(super) async fn allow_start<T, F: Future<Output = Result<T, String>>>(
 
 impl SlotSupervisor {
     fn runs_on(&self, device: &String) -> bool {
-        self.attempt.as_ref().is_some_and(|attempt| {
+        self.attempts.iter().any(|attempt| {
             // Features may be computed on the GPU while the attempt loads.
             let has_begun = attempt.loading.is_none() || self.preparing.is_some();
             has_begun && attempt.end.is_none() && attempt.devices.contains(device)
@@ -73,9 +73,14 @@ impl SlotSupervisors {
     }
 
     /// Begins the diagnosis if the slot's attempt has failed.
-    pub(super) fn diagnose(&mut self, slot: Slot) {
+    pub(super) fn diagnose(&mut self, slot: Slot, id: AttemptId) {
         let supervisor = self.supervisors.get_mut(usize::from(slot.0));
-        let Some(attempt) = supervisor.and_then(|supervisor| supervisor.attempt.as_mut()) else {
+        let Some(attempt) = supervisor.and_then(|supervisor| {
+            supervisor
+                .attempts
+                .iter_mut()
+                .find(|attempt| attempt.id == id)
+        }) else {
             return;
         };
         if matches!(attempt.end, Some(AttemptEnd::Failed { .. }))

@@ -25,9 +25,14 @@ pub(super) struct Keeping {
 
 impl SlotSupervisors {
     /// Starts the upload if the slot's attempt has ended, and its checkpoints are uploaded.
-    pub(super) fn keep_files(&mut self, slot: Slot) {
+    pub(super) fn keep_files(&mut self, slot: Slot, id: AttemptId) {
         let supervisor = self.supervisors.get_mut(usize::from(slot.0));
-        let Some(attempt) = supervisor.and_then(|supervisor| supervisor.attempt.as_mut()) else {
+        let Some(attempt) = supervisor.and_then(|supervisor| {
+            supervisor
+                .attempts
+                .iter_mut()
+                .find(|attempt| attempt.id == id)
+        }) else {
             return;
         };
         let is_due =
@@ -70,7 +75,11 @@ impl SlotSupervisors {
 
     /// Lets the uploads begin whose attempts have no unacknowledged events.
     pub(in crate::agent) fn note_acknowledged(&mut self, session: &Session) {
-        for attempt in self.supervisors.iter_mut().flat_map(|one| &mut one.attempt) {
+        for attempt in self
+            .supervisors
+            .iter_mut()
+            .flat_map(|one| &mut one.attempts)
+        {
             if let Some(keeping) = attempt
                 .keeping
                 .as_mut()
@@ -88,10 +97,7 @@ impl SlotSupervisors {
 
     /// Another member of an attempt has failed.
     pub(in crate::agent) fn note_failure(&mut self, id: AttemptId) {
-        let attempts = self
-            .supervisors
-            .iter_mut()
-            .filter_map(|s| s.attempt.as_mut());
+        let attempts = self.supervisors.iter_mut().flat_map(|s| &mut s.attempts);
         for attempt in attempts.filter(|a| a.id == id) {
             attempt.progress.misses_member = true;
         }
@@ -129,6 +135,6 @@ impl SlotSupervisors {
         let is_empty = kept.undelivered.is_empty();
         let event = WorkerEvent::kept(id, Vec::new(), Vec::new(), kept.undelivered);
         let event = (!is_empty).then(|| event_input(slot, event));
-        event.into_iter().chain(self.advance(slot)).collect()
+        event.into_iter().chain(self.advance(slot, id)).collect()
     }
 }

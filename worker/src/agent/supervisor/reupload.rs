@@ -10,13 +10,25 @@ use crate::agent::blobs::publish;
 impl SlotSupervisors {
     /// Uploads blobs again that the coordinator was deleting when it got the checkpoint that refers to them. Then reports the checkpoint
     /// again. If one of them is lost here as well, the session must know.
-    pub(in crate::agent) fn upload_again(&mut self, id: AttemptId, chunks: Vec<Digest>) {
+    pub(in crate::agent) fn upload_again(
+        &mut self,
+        id: AttemptId,
+        chunks: Vec<Digest>,
+        session: &bonfire_domain::session::Session,
+    ) {
         let refers_to_them = |checkpoint: &Checkpoint| {
             let mut blobs = checkpoint.chunks.iter().chain(&checkpoint.manifest);
             blobs.any(|blob| chunks.contains(&blob.digest))
         };
-        let mut attempts = self.supervisors.iter().map(|s| s.attempt.as_ref());
-        let index = attempts.position(|attempt| attempt.is_some_and(|attempt| attempt.id == id));
+        let waiting = session
+            .unacknowledged_checkpoints()
+            .filter(|(_, checkpoint)| refers_to_them(checkpoint));
+        let manifests =
+            Vec::from_iter(waiting.filter_map(|(_, checkpoint)| Some(checkpoint.manifest?.digest)));
+        let index = self
+            .supervisors
+            .iter()
+            .position(|one| one.attempts.iter().any(|attempt| attempt.id == id));
         let slot = index.and_then(|index| u16::try_from(index).ok());
         let slot = Slot(slot.unwrap_or_default());
         // After the end of an attempt, the session repeats the event by itself.
@@ -32,7 +44,7 @@ impl SlotSupervisors {
         let checkpoints: Vec<Checkpoint> = published.unwrap_or_default();
         let (fetcher, results) = (self.loader.fetcher.clone(), self.results.clone());
         tokio::spawn(async move {
-            match publish::upload_again(&fetcher, &chunks).await {
+            match publish::upload_again(&fetcher, chunks, manifests).await {
                 // Fails only if the agent has ended.
                 Ok(()) => drop(
                     results

@@ -62,7 +62,8 @@ impl SlotSupervisors {
     /// The attempts as they would be if the worker ended now.
     pub(in crate::agent) fn unsent(&self) -> Vec<UnsentAttempt> {
         let slots = (0..).map(Slot).zip(&self.supervisors);
-        let attempts = slots.filter_map(|(slot, one)| Some((slot, one.attempt.as_ref()?)));
+        let attempts =
+            slots.flat_map(|(slot, one)| one.attempts.iter().map(move |attempt| (slot, attempt)));
         let describe = |(slot, attempt): (Slot, &ActiveAttempt)| {
             let uploading = attempt.uploading.iter().map(|(written, _)| written);
             let lost = AttemptEnd::Lost(LostCause::WorkerGone);
@@ -115,8 +116,8 @@ impl SlotSupervisors {
         };
         attempt.progress.lost_checkpoint = unsent.lost_checkpoint;
         if let Some(supervisor) = self.supervisors.get_mut(usize::from(unsent.slot.0)) {
-            supervisor.attempt = Some(attempt);
+            supervisor.attempts.push(attempt);
         }
-        self.advance(unsent.slot)
+        self.advance(unsent.slot, unsent.id)
     }
 }

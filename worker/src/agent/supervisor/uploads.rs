@@ -20,7 +20,7 @@ use crate::agent::blobs::{publish, remove};
 use crate::agent::slot::SlotOrder;
 use crate::machine::clock;
 use crate::protocol::ends::lost_checkpoint;
-use crate::protocol::frames::{ExecutorMessage, WrittenCheckpoint};
+use crate::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 
 /// Shorter uploads are not shown.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
@@ -43,6 +43,8 @@ pub(super) struct Progress {
     /// The bytes that are left of the upload by the agent, and of that by the executor.
     left_bytes: Arc<AtomicU64>,
     shared_left_bytes: u64,
+    /// The size of its largest upload.
+    pub largest_bytes: u64,
     /// A note, if its newest checkpoint was not kept.
     pub lost_checkpoint: Option<String>,
     /// See [`ExecutorMessage::PartLost`].
@@ -75,6 +77,7 @@ impl Progress {
 
     /// A fetcher for the next upload, which counts its bytes.
     pub fn next_upload(&mut self, fetcher: &BlobFetcher, bytes: u64) -> BlobFetcher {
+        self.largest_bytes = self.largest_bytes.max(bytes);
         self.left_bytes = Arc::new(AtomicU64::new(bytes));
         let mut fetcher = fetcher.clone();
         fetcher.left_bytes = Arc::clone(&self.left_bytes);
@@ -94,6 +97,7 @@ impl ActiveAttempt {
         (has_ended && is_long && !only_waits).then(|| Uploading {
             id: self.id,
             left_bytes: self.left_bytes(),
+            has_released_slot: self.has_released_slot,
         })
     }
 
@@ -112,11 +116,12 @@ impl ActiveAttempt {
 }
 
 fn bytes_to_upload(written: &WrittenCheckpoint) -> u64 {
-    let chunks = written
-        .chunks
-        .iter()
-        .filter(|_| !written.are_chunks_uploaded);
-    chunks.chain(&written.manifest).map(|blob| blob.bytes).sum()
+    let chunks = match written.content {
+        Content::Chunks => written.chunks.iter().map(|blob| blob.bytes).sum(),
+        Content::Manifest => 0,
+        Content::Files { bytes } => bytes,
+    };
+    chunks + written.manifest.map_or(0, |blob| blob.bytes)
 }
 
 impl SlotSupervisors {
@@ -128,14 +133,14 @@ impl SlotSupervisors {
                 send_order(orders, slot, SlotOrder::Kill);
             }
         }
-        self.advance(slot)
+        self.advance(slot, id)
     }
 
     /// Gives up the checkpoints of an attempt that are not stored yet. It first has its time to end: the leader repeats this order.
     pub(in crate::agent) fn discard(&mut self, id: AttemptId) -> Vec<SessionInput> {
         let mut slots = (0..).map(Slot).zip(&mut self.supervisors);
         let found = slots.find_map(|(slot, supervisor)| {
-            let attempt = supervisor.attempt.as_mut().filter(|a| a.id == id)?;
+            let attempt = supervisor.attempts.iter_mut().find(|a| a.id == id)?;
             let is_due = attempt.progress.is_overdue;
             is_due.then_some((slot, &supervisor.orders, attempt))
         });
@@ -157,7 +162,7 @@ impl SlotSupervisors {
         if let Some(own) = &mut attempt.folder {
             own.folder.record.is_discarded = true;
         }
-        self.advance(slot)
+        self.advance(slot, id)
     }
 
     /// Whether an attempt is saving, or bytes were uploaded since the last call. Without `takes_reports`, executors have to wait.
@@ -168,21 +173,22 @@ impl SlotSupervisors {
     }
 
     /// Starts the next upload of the slot's attempt. If there is none and the attempt has ended, reports the end.
-    pub(super) fn advance(&mut self, slot: Slot) -> Vec<SessionInput> {
-        let mut inputs = self.upload_next(slot);
-        self.keep_files(slot);
+    pub(super) fn advance(&mut self, slot: Slot, id: AttemptId) -> Vec<SessionInput> {
+        let mut inputs = self.upload_next(slot, id);
+        self.keep_files(slot, id);
         self.note_gpu_use();
-        self.diagnose(slot);
+        self.diagnose(slot, id);
         let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
             return inputs;
         };
         let is_over = |attempt: &mut ActiveAttempt| {
             let is_busy = attempt.uploading.is_some() || attempt.keeping.is_some();
             let is_busy = is_busy || matches!(attempt.diagnosis, Diagnosis::Running { .. });
-            attempt.end.is_some() && attempt.loading.is_none() && !is_busy
+            attempt.id == id && attempt.end.is_some() && attempt.loading.is_none() && !is_busy
         };
         let mut end = None;
-        if let Some(attempt) = supervisor.attempt.take_if(is_over) {
+        let over = supervisor.attempts.extract_if(.., is_over).next();
+        if let Some(attempt) = over {
             end.clone_from(&attempt.end);
             supervisor.hand_backs = match attempt.progress.is_handed_back {
                 true => supervisor.hand_backs.saturating_add(1),
@@ -198,10 +204,15 @@ impl SlotSupervisors {
         inputs
     }
 
-    fn upload_next(&mut self, slot: Slot) -> Vec<SessionInput> {
+    fn upload_next(&mut self, slot: Slot, id: AttemptId) -> Vec<SessionInput> {
         let mut inputs = Vec::new();
         let supervisor = self.supervisors.get_mut(usize::from(slot.0));
-        let Some(attempt) = supervisor.and_then(|supervisor| supervisor.attempt.as_mut()) else {
+        let Some(attempt) = supervisor.and_then(|supervisor| {
+            supervisor
+                .attempts
+                .iter_mut()
+                .find(|attempt| attempt.id == id)
+        }) else {
             return inputs;
         };
         if attempt.end.is_some() {
@@ -211,7 +222,7 @@ impl SlotSupervisors {
         while attempt.uploading.is_none()
             && let Some(written) = attempt.uploads.pop_front()
         {
-            if written.manifest.is_none() {
+            if written.manifest.is_none() && written.content == Content::Chunks {
                 let checkpoint = publish::checkpoint(&written);
                 inputs.push(attempt.publish(slot, checkpoint));
                 continue;

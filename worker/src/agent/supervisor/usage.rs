@@ -34,10 +34,7 @@ impl SlotSupervisors {
         pids: &[u32],
     ) -> Option<SessionInput> {
         // The members of a trial on one machine see each other's GPUs.
-        let attempts = self
-            .supervisors
-            .iter()
-            .filter_map(|one| one.attempt.as_ref());
+        let attempts = self.attempts();
         let members = attempts.filter(|attempt| attempt.id.trial == id.trial);
         let mut own: Vec<String> = members
             .flat_map(|attempt| attempt.devices.clone())
@@ -94,6 +91,7 @@ impl SlotSupervisors {
             if let Some((orders, attempt)) = self.orders_and_attempt(slot, id)
                 && attempt.limits.raise(to)
                 && attempt.loading.is_none()
+                && !attempt.has_released_slot
             {
                 send_order(orders, slot, SlotOrder::Limits(attempt.limits));
             }
@@ -107,7 +105,9 @@ impl SlotSupervisors {
         id: AttemptId,
     ) -> oneshot::Receiver<Vec<ProcessStack>> {
         let (reply, stacks) = oneshot::channel();
-        if let Some((orders, _)) = self.orders_and_attempt(slot, id) {
+        if let Some((orders, attempt)) = self.orders_and_attempt(slot, id)
+            && !attempt.has_released_slot
+        {
             send_order(orders, slot, SlotOrder::Stacks(reply));
         }
         stacks

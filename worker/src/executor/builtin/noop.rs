@@ -8,7 +8,7 @@ use bonfire_domain::spec::Millis;
 
 use crate::executor::trial::{Position, Trial};
 use crate::machine::clock;
-use crate::protocol::frames::{ExecutorMessage, WrittenCheckpoint};
+use crate::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 
 /// Runs the epochs after the checkpoint, up to the target epoch, with one step each.
 ///
@@ -76,6 +76,6 @@ fn write(trial: &Trial<'_>, epoch: u64, value: Option<f64>) {
             dir: trial.begin.spool.clone(),
             manifest: None,
             chunks: Vec::new(),
-            are_chunks_uploaded: false,
+            content: Content::Chunks,
         })));
 }

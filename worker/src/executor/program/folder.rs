@@ -7,12 +7,12 @@ use std::os::unix::fs::symlink;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use bonfire_launch::files::remove;
+use bonfire_launch::files::{move_into, remove};
 use bonfire_store::Lock;
 use serde::{Deserialize, Serialize};
 
-use crate::executor::checkpoint_files::{FILES_PART, PartReader};
-use crate::protocol::frames::{LocalBlob, LocalCheckpoint};
+use crate::protocol::draft::{UNPACKED, UNPACKED_BESIDE};
+use crate::protocol::frames::LocalBlob;
 use crate::protocol::spool::{HOME, SAVES, SHARDS, guest_lock, metrics_file, work_folder};
 
 /// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. Its files become further parts of the checkpoint, and are restored
@@ -20,9 +20,6 @@ use crate::protocol::spool::{HOME, SAVES, SHARDS, guest_lock, metrics_file, work
 pub(super) const BESIDE: &str = ".beside";
 /// Name of the file among them that contains an [`Origin`].
 const ORIGIN: &str = ".bonfire-checkpoint.json";
-/// In the attempt's folder: the saved files of an unpacked checkpoint, and those beside them.
-const UNPACKED: &str = "resume";
-const UNPACKED_BESIDE: &str = "resume-beside";
 
 /// Where a program has written a checkpoint that `checkpoint.files` names. Paths are relative to the working directory.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -141,31 +138,18 @@ impl Folder {
         Ok(())
     }
 
-    /// The first step of restoring a checkpoint.
-    pub fn unpack_checkpoint(&self, checkpoint: &LocalCheckpoint) -> io::Result<()> {
-        let parts = &checkpoint.manifest.parts;
-        if !parts.iter().any(|part| part.name == FILES_PART) {
-            return Err(io::Error::other("it has no files"));
-        }
-        for part in parts {
-            let into = match part.name.strip_prefix(FILES_PART) {
-                Some("") => self.spool.join(UNPACKED),
-                Some(rest) if rest.starts_with('.') => self.spool.join(UNPACKED_BESIDE),
-                _ => continue,
-            };
-            fs::create_dir_all(&into)?;
-            tar::Archive::new(PartReader::new(checkpoint, part)).unpack(into)?;
-        }
-        Ok(())
-    }
-
-    /// Replaces the first step: takes the checkpoint that another member has unpacked. Files for a working directory are copied, because
+    /// Takes the checkpoint that was unpacked for another member. Files for a working directory are copied, because
     /// programs write into them; others are only linked.
     ///
     /// - `owns_work`: otherwise that member puts the files into the working directory.
     pub fn take_checkpoint(&self, from_spool: &Path, owns_work: bool) -> io::Result<()> {
         let both = |name: &str| (from_spool.join(name), self.spool.join(name));
         let ((saved, own_saved), (beside, own_beside)) = (both(UNPACKED), both(UNPACKED_BESIDE));
+        // The first member on each worker has its own files, also if the machine has several workers.
+        if own_saved.exists() && owns_work {
+            return Ok(());
+        }
+        remove(&own_saved).and_then(|()| remove(&own_beside))?;
         if owns_work && beside.exists() {
             copy(&beside, &own_beside)?;
         }
@@ -179,7 +163,7 @@ impl Folder {
         }
     }
 
-    /// The second step. Returns the saved file or folder, or the folder with all of them if there are several. One that has an origin is
+    /// Returns the unpacked file or folder, or the folder with all of them if there are several. One that has an origin is
     /// put back there.
     pub fn place_checkpoint(&self) -> io::Result<(PathBuf, Option<Origin>)> {
         let (unpacked, beside) = (self.spool.join(UNPACKED), self.spool.join(UNPACKED_BESIDE));
@@ -213,17 +197,6 @@ fn only_entry(folder: &Path) -> io::Result<PathBuf> {
         None => first.path(),
         Some(_) => folder.to_owned(),
     })
-}
-
-/// Moves a file or folder. Files that are in the way are replaced, and folders are merged.
-fn move_into(from: &Path, to: &Path) -> io::Result<()> {
-    if !(from.is_dir() && to.is_dir()) {
-        return fs::rename(from, to);
-    }
-    let entries: Vec<fs::DirEntry> = fs::read_dir(from)?.collect::<io::Result<_>>()?;
-    entries
-        .iter()
-        .try_for_each(|entry| move_into(&entry.path(), &to.join(entry.file_name())))
 }
 
 /// Unpacks a program's archive.

@@ -145,6 +145,20 @@ impl Leader {
         let mut actions = orders::reconcile(cluster, worker, &status);
         if let Some(state) = cluster.worker(worker) {
             actions.extend(self.raise_limits(cluster, state));
+            for upload in status
+                .uploading
+                .iter()
+                .filter(|upload| upload.has_released_slot)
+            {
+                if state.holders().any(|(_, id)| id == upload.id) {
+                    let command = Command::ReleaseSlot {
+                        worker,
+                        id: upload.id,
+                        at: time.wall,
+                    };
+                    actions.push(self.propose(vec![command], Pending::default()));
+                }
+            }
         }
         actions.extend(self.connect_ready(cluster, &status));
         if status.leaving {

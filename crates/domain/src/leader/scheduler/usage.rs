@@ -119,7 +119,7 @@ impl Leader {
         let Some(limit) = self.gpu_limit(sweep.owner()).filter(|_| each > 0) else {
             return usize::MAX;
         };
-        let running = cluster.workers().flat_map(|worker| worker.attempts());
+        let running = cluster.workers().flat_map(|worker| worker.holders());
         let starting = self.pending.values().flat_map(|pending| &pending.starts);
         let trials = running.map(|(_, id)| id.trial);
         let trials = trials.chain(starting.map(|(trial, _)| *trial));

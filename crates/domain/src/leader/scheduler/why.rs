@@ -337,5 +337,6 @@ fn ahead(cluster: &Cluster, slot: SlotId, waiting: TrialId) -> Option<String> {
     let queue = cluster.worker(slot.worker)?.slots.get(&slot.slot)?;
     let first = queue.first()?.trial;
     let sweep = cluster.sweep(first.sweep)?;
-    (first != waiting).then(|| sweep.label_of(first.number))
+    (first != waiting && queue.iter().any(|id| id.trial == waiting))
+        .then(|| sweep.label_of(first.number))
 }

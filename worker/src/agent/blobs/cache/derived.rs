@@ -35,6 +35,15 @@ impl Cache {
         fs::write(path.join(SIZE_FILE), bytes.to_string())
     }
 
+    /// Moves a folder to the path of an entry. The next cleanup deletes it if it does not fit.
+    ///
+    /// # Errors
+    /// Errors of the disk.
+    pub fn insert_folder(from: &Path, path: &Path, bytes: u64) -> io::Result<()> {
+        fs::write(from.join(SIZE_FILE), bytes.to_string())?;
+        fs::rename(from, path)
+    }
+
     /// Deletes the entries that were made from these blobs, except pinned ones.
     pub fn delete_derived(&self, sources: &[Digest]) {
         let entries = fs::read_dir(&self.inner.dir).into_iter().flatten();

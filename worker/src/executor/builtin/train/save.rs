@@ -8,7 +8,7 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use super::{Evaluation, Training, from_train_error};
 use crate::executor::checkpoint_files;
 use crate::machine::process::lower_priority;
-use crate::protocol::frames::{ExecutorMessage, WrittenCheckpoint};
+use crate::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 
 /// Added to the niceness of the thread that writes checkpoints.
 const WRITER_NICE: i32 = 9;
@@ -64,7 +64,7 @@ impl Training<'_> {
                     dir,
                     manifest,
                     chunks,
-                    are_chunks_uploaded: false,
+                    content: Content::Chunks,
                 };
                 outbox.send(&ExecutorMessage::Checkpoint(Box::new(written)));
                 Ok(())

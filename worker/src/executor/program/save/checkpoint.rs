@@ -1,26 +1,19 @@
-//! Writes files of a program into a checkpoint.
+//! Hands the files of a program's checkpoint to the agent.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::checkpoint::{
-    CHECKPOINT_FORMAT, CHUNK_BYTES, CheckpointManifest, CheckpointPart,
-};
+use bonfire_domain::AttemptId;
+use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::{AttemptId, Digest};
-use bonfire_engine::{SavedPart, Sink, Snapshot};
 
-use crate::executor::checkpoint_files::{self, FILES_PART};
+use crate::executor::checkpoint_files::retry_if_full;
 use crate::executor::outbox::Outbox;
 use crate::executor::trial::{Position, Trial};
-use crate::protocol::frames::{ExecutorMessage, WrittenCheckpoint};
-use crate::protocol::spool::{
-    CHUNKS_PREFIX, PackedCheckpoint, Version, note_packed, versions_below,
-};
-
-/// Maximum number of large files that get a part of their own. Each part begins with small chunks, and 2 TiB must not have too many.
-const OWN_PARTS_MAX: usize = 1_000;
+use crate::protocol::draft::{Draft, PARTS, add_parts, check_unchanged, chunks_of, write_manifest};
+use crate::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
+use crate::protocol::spool::{CHUNKS_PREFIX, Version, note_packed, versions_below};
 
 /// A checkpoint whose files are not written yet.
 pub struct PendingCheckpoint {
@@ -72,33 +65,39 @@ impl PendingCheckpoint {
 
     /// Writes files and folders into the checkpoint, and reports it to the agent.
     ///
-    /// - `beside`: see [`BESIDE`](crate::executor::program::folder::BESIDE); it need not exist.
+    /// - `beside`: see [`BESIDE`](crate::executor::program::folder::BESIDE); it need not exist. It is set if the paths are copies, which are
+    ///   only linked.
     ///
     /// # Errors
     /// A file cannot be read, or the disk cannot be written.
     pub fn write(mut self, paths: Vec<PathBuf>, beside: Option<&Path>) -> io::Result<()> {
-        let mut parts = vec![part(move |archive| {
-            paths.iter().try_for_each(|path| append(archive, path))
-        })];
-        if let Some(beside) = beside.filter(|beside| beside.exists()) {
-            parts.extend(parts_beside(beside)?);
-        }
-        let (manifest, chunks) = checkpoint_files::write(
-            &self.dir,
-            self.manifest.clone(),
-            parts,
-            &mut self.on_full_disk,
-        )?;
-        if let Some((folder, versions)) = &self.linked {
-            let now = std::collections::BTreeSet::from_iter(versions_below(folder));
-            if let Some((name, _)) = versions.iter().find(|version| !now.contains(version)) {
-                fs::remove_dir_all(&self.dir)?;
-                return Err(io::Error::other(format!(
-                    "{name} was overwritten from outside Python; set BONFIRE_HOOK: off in env"
-                )));
+        let (dir, mut bytes) = (&self.dir, 0);
+        let mut collect = || {
+            fs::create_dir_all(dir.join(PARTS[0]))?;
+            for path in &paths {
+                let name = path
+                    .file_name()
+                    .ok_or_else(|| io::Error::other("it has no name"))?;
+                secure(path, &dir.join(PARTS[0]).join(name), beside.is_some())?;
             }
-        }
-        self.report(manifest, chunks, false);
+            if let Some(beside) = beside.filter(|beside| beside.exists()) {
+                secure(beside, &dir.join(PARTS[1]), true)?;
+            }
+            let versions = versions_below(dir);
+            bytes = versions.iter().map(|(_, version)| version.1).sum();
+            self.linked
+                .iter()
+                .try_for_each(|(folder, versions)| check_unchanged(folder, versions))?;
+            Draft {
+                manifest: self.manifest.clone(),
+                versions,
+            }
+            .write(dir)
+        };
+        retry_if_full(&mut self.on_full_disk, || {
+            collect().inspect_err(|_| drop(fs::remove_dir_all(dir)))
+        })?;
+        self.report(None, Vec::new(), Content::Files { bytes });
         Ok(())
     }
 
@@ -107,99 +106,45 @@ impl PendingCheckpoint {
     /// # Errors
     /// It is too large, or the disk cannot be written.
     pub fn report_uploaded(mut self, saved: Vec<BlobRef>, beside: Vec<BlobRef>) -> io::Result<()> {
-        for (name, chunks) in [
-            (FILES_PART.to_owned(), saved),
-            (format!("{FILES_PART}.2"), beside),
-        ] {
-            let bytes = chunks.iter().map(|chunk| chunk.bytes).sum();
-            if bytes > 0 {
-                self.manifest.parts.push(CheckpointPart {
-                    name,
-                    bytes,
-                    chunks,
-                });
-            }
-        }
-        let chunks = checkpoint_files::chunks_of(&self.manifest)?;
-        let json = serde_json::to_vec(&self.manifest)?;
-        let manifest = BlobRef {
-            digest: Digest::of(&json),
-            bytes: json.len() as u64,
-        };
+        add_parts(&mut self.manifest, [saved, beside]);
+        let chunks = chunks_of(&self.manifest)?;
         fs::create_dir_all(&self.dir)?;
-        fs::write(self.dir.join(manifest.digest.hex()), json)?;
-        self.report(manifest, chunks, true);
+        let manifest = write_manifest(&self.dir, &self.manifest)?;
+        note_packed(&self.dir, self.manifest.step, manifest);
+        self.report(Some(manifest), chunks, Content::Manifest);
         Ok(())
     }
 
-    fn report(self, manifest: BlobRef, chunks: Vec<BlobRef>, are_chunks_uploaded: bool) {
-        if let Some((spool, folder)) = self.dir.parent().zip(self.dir.file_name()) {
-            let (folder, step) = (folder.into(), self.manifest.step);
-            note_packed(
-                spool,
-                &PackedCheckpoint {
-                    folder,
-                    step,
-                    manifest,
-                },
-            );
-        }
+    fn report(self, manifest: Option<BlobRef>, chunks: Vec<BlobRef>, content: Content) {
         let written = WrittenCheckpoint {
             id: self.id,
             step: self.manifest.step,
             epoch: self.manifest.epoch,
             value: self.manifest.best,
             dir: self.dir,
-            manifest: Some(manifest),
+            manifest,
             chunks,
-            are_chunks_uploaded,
+            content,
         };
         self.outbox
             .send(&ExecutorMessage::Checkpoint(Box::new(written)));
     }
 }
 
-/// A part of a checkpoint that is an archive.
-fn part(
-    fill: impl FnOnce(&mut tar::Builder<SinkWriter<'_>>) -> io::Result<()> + Send + 'static,
-) -> Snapshot {
-    Box::new(move |sink: &mut dyn Sink| {
-        sink.begin(SavedPart::Files)?;
-        let mut archive = new_archive(SinkWriter(sink));
-        fill(&mut archive)?;
-        archive.finish()
-    })
-}
-
-/// One part for all small files, and one for each large file. That has the same chunks in each checkpoint, so it is stored only once.
-fn parts_beside(beside: &Path) -> io::Result<Vec<Snapshot>> {
-    let mut groups = vec![Vec::new()];
-    let mut walk = ignore::WalkBuilder::new(beside);
-    for entry in walk
-        .standard_filters(false)
-        .sort_by_file_name(Ord::cmp)
-        .build()
-    {
-        let path = entry.map_err(io::Error::other)?.into_path();
-        let file = fs::metadata(&path)?;
-        let name = path
-            .strip_prefix(beside)
-            .map_err(io::Error::other)?
-            .to_owned();
-        if file.is_file() && (file.len() < CHUNK_BYTES as u64 || groups.len() > OWN_PARTS_MAX) {
-            groups[0].push((path, name));
-        } else if file.is_file() {
-            groups.push(vec![(path, name)]);
+/// Copies a file or folder with its times. If it is a copy already, a hard link will do, but not for what a symbolic link leads to.
+fn secure(from: &Path, to: &Path, is_copy: bool) -> io::Result<()> {
+    let (entry, is_copy) = (fs::metadata(from)?, is_copy && !from.is_symlink());
+    if entry.is_dir() {
+        fs::create_dir_all(to)?;
+        for inner in fs::read_dir(from)? {
+            let name = inner?.file_name();
+            secure(&from.join(&name), &to.join(name), is_copy)?;
         }
+    } else if entry.is_file() && !(is_copy && fs::hard_link(from, to).is_ok()) {
+        fs::copy(from, to)?;
+        fs::File::open(to)?.set_modified(entry.modified()?)?;
     }
-    let part_of = |files: Vec<(PathBuf, PathBuf)>| {
-        part(move |archive| {
-            files
-                .iter()
-                .try_for_each(|(path, name)| archive.append_path_with_name(path, name))
-        })
-    };
-    Ok(groups.into_iter().map(part_of).collect())
+    Ok(())
 }
 
 /// An archive that gets the bytes of its files, and of the files to which links lead.
@@ -218,19 +163,5 @@ pub fn append(archive: &mut tar::Builder<impl io::Write>, path: &Path) -> io::Re
     match fs::metadata(path)?.is_dir() {
         true => archive.append_dir_all(name, path),
         false => archive.append_path_with_name(path, name),
-    }
-}
-
-/// Passes what is written to a sink.
-struct SinkWriter<'a>(&'a mut dyn Sink);
-
-impl io::Write for SinkWriter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes)?;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }

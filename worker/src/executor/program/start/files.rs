@@ -140,10 +140,6 @@ impl Launch<'_> {
             // The checkpoint may be intact, for example if the disk of this machine is full.
             _ => io_failed("restore the checkpoint")(e),
         };
-        if self.machine.host.is_none() {
-            let unpacked = self.folder.unpack_checkpoint(checkpoint);
-            unpacked.map_err(not_restored)?;
-        }
         self.wait_for_all(link)?;
         if let Some(host) = &self.machine.host {
             let taken = self.folder.take_checkpoint(&host.spool, self.owns_folder());

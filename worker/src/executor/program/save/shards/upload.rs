@@ -3,24 +3,21 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use bonfire_collective::Group;
-use bonfire_domain::checkpoint::chunk_bytes;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_launch::files::blob_of;
 use serde::{Deserialize, Serialize};
 
-use super::super::checkpoint::{append, new_archive};
 use super::waiting::Waiting;
 use super::{LocalFiles, different_files, group_error};
-use crate::executor::blob_client::ChunkUpload;
 use crate::executor::program::folder::BESIDE;
-use crate::protocol::frames::{BlobSocket, ExecutorMessage};
+use crate::protocol::frames::{BlobSocket, ExecutorMessage, UploadedFolder};
+use crate::protocol::spool::versions_below;
 
 /// Time between two rounds in which the workers tell each other their states.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
@@ -53,13 +50,10 @@ pub(super) fn upload(
     mut tag: u64,
 ) -> io::Result<io::Result<Uploaded>> {
     let progress = Progress::default();
-    let mut upload = Upload {
+    let upload = Upload {
         socket,
         progress: &progress,
         is_last: group.rank() + 1 == group.size(),
-        current: None,
-        chunks: Vec::new(),
-        is_closed: false,
     };
     let (folder, is_complete) = (files.folder.as_path(), files.is_complete);
     let report = |left_bytes| {
@@ -184,95 +178,60 @@ struct Upload<'a> {
     progress: &'a Progress,
     /// Whether this worker has the end of the archive.
     is_last: bool,
-    /// An incomplete chunk, and the size at which it is complete.
-    current: Option<(ChunkUpload, u64)>,
-    chunks: Vec<BlobRef>,
-    /// Whether further bytes are dropped.
-    is_closed: bool,
 }
 
 impl Upload<'_> {
-    fn folder(&mut self, folder: &Path) -> io::Result<Uploaded> {
-        let mut files = BTreeMap::new();
-        for entry in ignore::WalkBuilder::new(folder)
-            .standard_filters(false)
-            .build()
-        {
-            let path = entry.map_err(io::Error::other)?.into_path();
-            if path.is_file() {
-                let name = path.strip_prefix(folder).map_err(io::Error::other)?;
-                files.insert(name.to_owned(), blob_of(&path)?);
-            }
-        }
-        let bytes = files.values().map(|blob| blob.bytes).sum();
+    fn folder(&self, folder: &Path) -> io::Result<Uploaded> {
+        let bytes = versions_below(folder)
+            .iter()
+            .map(|(_, version)| version.1)
+            .sum();
         self.progress.left_bytes.store(bytes, Ordering::Relaxed);
-        let beside = folder.join(BESIDE);
+        // The files beside the checkpoint are an archive of their own.
+        let (beside, moved) = (folder.join(BESIDE), folder.with_extension("beside"));
+        let has_beside = beside.exists();
+        has_beside
+            .then(|| fs::rename(&beside, &moved))
+            .transpose()?;
+        let saved = self.send(folder);
+        has_beside
+            .then(|| fs::rename(&moved, &beside))
+            .transpose()?;
+        let (mut saved, beside) = (
+            saved?,
+            has_beside
+                .then(|| self.send(&beside))
+                .transpose()?
+                .unwrap_or_default(),
+        );
+        saved.files.extend(
+            beside
+                .files
+                .into_iter()
+                .map(|(name, blob)| (Path::new(BESIDE).join(name), blob)),
+        );
         Ok(Uploaded {
-            saved: self.archive(folder)?,
-            beside: if beside.exists() {
-                self.archive(&beside)?
-            } else {
-                Vec::new()
-            },
-            files,
+            saved: saved.chunks,
+            beside: beside.chunks,
+            files: saved.files,
         })
     }
 
-    /// Uploads the content of a folder as a piece of an archive.
-    fn archive(&mut self, folder: &Path) -> io::Result<Vec<BlobRef>> {
-        let is_last = self.is_last;
-        self.is_closed = false;
-        let mut archive = new_archive(&mut *self);
-        for entry in fs::read_dir(folder)? {
-            let path = entry?.path();
-            if !path.ends_with(BESIDE) {
-                append(&mut archive, &path)?;
-            }
-        }
-        // An archive ends with zeros, after which nothing more is read.
-        archive.get_mut().is_closed = !is_last;
-        archive.into_inner()?.send_chunk()?;
-        Ok(std::mem::take(&mut self.chunks))
-    }
-
-    fn send_chunk(&mut self) -> io::Result<()> {
-        if self.progress.is_useless.load(Ordering::Relaxed) {
-            return Err(not_saved());
-        }
-        if let Some((chunk, _)) = self.current.take() {
-            let blob = chunk.finish()?;
-            self.chunks.push(blob);
-            let left = &self.progress.left_bytes;
-            left.fetch_sub(
-                blob.bytes.min(left.load(Ordering::Relaxed)),
-                Ordering::Relaxed,
-            );
-        }
-        Ok(())
-    }
-}
-
-impl Write for Upload<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.is_closed || bytes.is_empty() {
-            return Ok(bytes.len());
-        }
-        let (chunk, size) = match &mut self.current {
-            Some(current) => current,
-            none => {
-                let offset = self.chunks.iter().map(|chunk| chunk.bytes).sum();
-                none.insert((self.socket.begin_chunk()?, chunk_bytes(offset)))
-            }
-        };
-        let fitting = bytes.len().min((*size - chunk.bytes()) as usize);
-        chunk.append(&bytes[..fitting])?;
-        if chunk.bytes() == *size {
-            self.send_chunk()?;
-        }
-        Ok(fitting)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+    fn send(&self, folder: &Path) -> io::Result<UploadedFolder> {
+        let Progress {
+            left_bytes,
+            is_useless,
+        } = self.progress;
+        let before = left_bytes.load(Ordering::Relaxed);
+        self.socket
+            .upload_folder(folder.to_owned(), self.is_last, &|sent| {
+                // The last bytes are still on their way.
+                left_bytes.store(before.saturating_sub(sent).max(1), Ordering::Relaxed);
+                if is_useless.load(Ordering::Relaxed) {
+                    Err(not_saved())
+                } else {
+                    Ok(())
+                }
+            })
     }
 }

@@ -16,8 +16,8 @@ use crate::executor::program::folder::{BESIDE, Origin, link_file};
 use crate::executor::program::report::hook::{Change, Write};
 use crate::machine::written::FileId;
 
-/// Number of checkpoints that are saved together, besides the best. Programs refer to earlier ones, but some never delete any.
-const NEWEST_MAX: usize = 3;
+/// How many matches with other names are saved with a checkpoint, as `best.pt` is with `last.pt` if the pattern is `*.pt`.
+const OTHER_NAMES_MAX: usize = 2;
 /// Number of bytes at the end of a copy that are compared with its file.
 const COMPARED_BYTES: u64 = 4096;
 /// Name of a checkpoint that has a file or folder for each process.
@@ -57,8 +57,10 @@ impl Copies {
         may_link: impl Fn(&Path) -> bool,
     ) -> io::Result<()> {
         let mut chosen = listing.by_age();
-        chosen.retain(|path| *path != checkpoint);
-        chosen.truncate(NEWEST_MAX - 1);
+        // Matches that differ only in their numbers are earlier versions, for which a restart should not wait.
+        let mut names = BTreeSet::from([ranks::without_numbers(checkpoint)]);
+        chosen.retain(|path| names.insert(ranks::without_numbers(path)));
+        chosen.truncate(OTHER_NAMES_MAX);
         chosen.extend(best.iter().copied().chain([checkpoint]));
         let is_of_rank = |path: &&Path| {
             let mut chosen = chosen.iter();

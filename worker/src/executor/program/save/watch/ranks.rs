@@ -34,6 +34,11 @@ pub(super) fn is_named(path: &Path) -> bool {
     pairs.any(|pair| meaning(pair[0]) == Some(Ranks::Named))
 }
 
+pub(super) fn without_numbers(path: &Path) -> String {
+    path.to_string_lossy()
+        .replace(|letter: char| letter.is_ascii_digit(), "")
+}
+
 /// What a number after this text counts.
 fn meaning(before: &str) -> Option<Ranks> {
     let before = before.trim_end_matches(['-', '_', '=', '.']);

@@ -342,9 +342,5 @@ fn overlaps(paths: &BTreeSet<PathBuf>, other: &Path) -> bool {
 }
 
 fn is_numbered_alike(one: &Path, other: &Path) -> bool {
-    let letters = |path: &Path| {
-        path.to_string_lossy()
-            .replace(|letter: char| letter.is_ascii_digit(), "")
-    };
-    letters(one) == letters(other)
+    ranks::without_numbers(one) == ranks::without_numbers(other)
 }

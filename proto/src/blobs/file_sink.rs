@@ -1,0 +1,99 @@
+//! Writes a download to a file, and computes its digest.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use bonfire_domain::Digest;
+use bytes::Bytes;
+
+use crate::client::ClientError;
+
+/// So many bytes are collected for each switch to a thread that may block.
+const BATCH_BYTES: usize = 1 << 20;
+
+pub(super) struct FileSink {
+    path: std::path::PathBuf,
+    file: Arc<File>,
+    /// Where the blob begins in the file.
+    start: u64,
+    /// Of the bytes of the blob that the file has.
+    hash: Box<blake3::Hasher>,
+    waiting: Vec<Bytes>,
+    waiting_bytes: usize,
+}
+
+impl FileSink {
+    /// `start`: the offset of the blob in an existing file. Without one, the file has only the blob, and what it has already stays.
+    pub async fn open(path: &Path, start: Option<u64>) -> Result<FileSink, ClientError> {
+        let own = path.to_owned();
+        let open = blocking(path, move || {
+            let file = File::options()
+                .read(true)
+                .write(true)
+                .create(start.is_none())
+                .truncate(false)
+                .open(own)?;
+            let mut hash = Box::new(blake3::Hasher::new());
+            if start.is_none() {
+                hash.update_reader(&file)?;
+            }
+            Ok((Arc::new(file), hash))
+        });
+        let (file, hash) = open.await?;
+        Ok(FileSink {
+            path: path.to_owned(),
+            file,
+            start: start.unwrap_or(0),
+            hash,
+            waiting: Vec::new(),
+            waiting_bytes: 0,
+        })
+    }
+
+    /// The number and the digest of the bytes that are written.
+    pub fn written(&self) -> (u64, Digest) {
+        (self.hash.count(), Digest(*self.hash.finalize().as_bytes()))
+    }
+
+    pub async fn append(&mut self, bytes: Bytes) -> Result<(), ClientError> {
+        self.waiting_bytes += bytes.len();
+        self.waiting.push(bytes);
+        if self.waiting_bytes >= BATCH_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    pub async fn flush(&mut self) -> Result<(), ClientError> {
+        let (file, start, mut hash) = (Arc::clone(&self.file), self.start, self.hash.clone());
+        let waiting = std::mem::take(&mut self.waiting);
+        self.waiting_bytes = 0;
+        let write = blocking(&self.path, move || {
+            for bytes in waiting {
+                file.write_all_at(&bytes, start + hash.count())?;
+                hash.update(&bytes);
+            }
+            Ok(hash)
+        });
+        self.hash = write.await?;
+        Ok(())
+    }
+
+    pub async fn sync(self) -> Result<(), ClientError> {
+        let file = self.file;
+        blocking(&self.path, move || file.sync_data()).await
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    path: &Path,
+    call: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, ClientError> {
+    let result = tokio::task::spawn_blocking(call)
+        .await
+        .unwrap_or_else(|error| Err(io::Error::other(error)));
+    result.map_err(|error| ClientError::local(path, &error))
+}

@@ -1,0 +1,139 @@
+//! Moves the files of a program's checkpoint between a folder and the fleet.
+//!
+//! The chunks of a part, one after the other, are a tar archive. That archive never exists on a disk: a large file is cut into chunks of its
+//! own, which go straight from and to their places in the file. So a file has the same chunks under any name and in any checkpoint.
+
+mod layout;
+pub mod restore;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+
+use self::layout::{Chunk, Layout, Piece, ranges_of};
+use super::fetcher::{BlobFetcher, FetchError};
+use crate::protocol::frames::UploadedFolder;
+
+/// Number of bytes that are read at a time. They stay in the processor's cache for the hash.
+const READ_BYTES: usize = 256 << 10;
+
+/// Uploads the content of a folder, and returns the chunks.
+///
+/// # Errors
+/// A file cannot be read, or changes meanwhile.
+pub async fn upload(fetcher: &BlobFetcher, folder: PathBuf) -> Result<Vec<BlobRef>, FetchError> {
+    let layout = on_disk(move || Layout::of(&folder, true)).await?;
+    fetcher.transfer_all(layout.chunks, upload_chunk).await
+}
+
+/// Uploads one worker's share of an archive. `is_last`: whether the archive ends with it.
+///
+/// # Errors
+/// As for [`upload`].
+pub async fn upload_share(
+    fetcher: &BlobFetcher,
+    folder: PathBuf,
+    is_last: bool,
+) -> Result<UploadedFolder, FetchError> {
+    let layout = on_disk(move || Layout::of(&folder, is_last)).await?;
+    let chunks = fetcher
+        .transfer_all(layout.chunks.clone(), upload_chunk)
+        .await?;
+    on_disk(move || {
+        let known =
+            layout
+                .chunks
+                .iter()
+                .zip(&chunks)
+                .filter_map(|(chunk, blob)| match &chunk[..] {
+                    [Piece::File(path, range)] => {
+                        Some(((path, range.start, range.end), blob.digest))
+                    }
+                    _ => None,
+                });
+        let (known, mut files) = (BTreeMap::from_iter(known), BTreeMap::new());
+        for (name, path, bytes) in &layout.files {
+            let digest_of = |range: Range<u64>| match known.get(&(path, range.start, range.end)) {
+                Some(digest) => Ok(digest.0),
+                None => Ok(read(path, range, |_| Ok(()))?.0),
+            };
+            let digests = ranges_of(*bytes)
+                .map(digest_of)
+                .collect::<io::Result<Vec<_>>>()?;
+            let digest = match digests[..] {
+                [whole] => Digest(whole),
+                _ => Digest::of(digests.as_flattened()),
+            };
+            files.insert(
+                name.clone(),
+                BlobRef {
+                    digest,
+                    bytes: *bytes,
+                },
+            );
+        }
+        Ok(UploadedFolder { chunks, files })
+    })
+    .await
+}
+
+async fn upload_chunk(fetcher: BlobFetcher, chunk: Chunk) -> Result<BlobRef, FetchError> {
+    if let [Piece::File(path, range)] = &chunk[..] {
+        // A blob is sent under its digest. The upload follows at once, so it finds the bytes in the page cache.
+        let own = (path.clone(), range.clone());
+        let digest = on_disk(move || read(&own.0, own.1, |_| Ok(()))).await?;
+        // Of equal chunks, only the first one is sent.
+        let _turn = fetcher.cache.transfer_lock(digest).lock_owned().await;
+        fetcher.upload_range(digest, path, range.clone()).await?;
+        return Ok(BlobRef {
+            digest,
+            bytes: range.end - range.start,
+        });
+    }
+    let join = move || {
+        let mut all = Vec::new();
+        for piece in chunk {
+            match piece {
+                Piece::Bytes(bytes) => all.extend_from_slice(&bytes),
+                Piece::File(path, range) => {
+                    _ = read(&path, range, |bytes| io::Write::write_all(&mut all, bytes))?
+                }
+            }
+        }
+        Ok(all)
+    };
+    fetcher.upload_bytes(on_disk(join).await?).await
+}
+
+/// Passes a range of a file to `consume`, and returns its digest.
+fn read(
+    path: &Path,
+    range: Range<u64>,
+    mut consume: impl FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<Digest> {
+    let (mut file, mut hash) = (File::open(path)?, blake3::Hasher::new());
+    file.seek(SeekFrom::Start(range.start))?;
+    let mut buffer = vec![0; READ_BYTES.min((range.end - range.start) as usize)];
+    for start in range.clone().step_by(READ_BYTES) {
+        let bytes = &mut buffer[..READ_BYTES.min((range.end - start) as usize)];
+        file.read_exact(bytes)?;
+        hash.update(bytes);
+        consume(bytes)?;
+    }
+    Ok(Digest(*hash.finalize().as_bytes()))
+}
+
+/// Runs a call on another thread, because it blocks on the disk.
+pub(super) async fn on_disk<T: Send + 'static>(
+    call: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, FetchError> {
+    let result = tokio::task::spawn_blocking(call).await;
+    result
+        .map_err(|_| FetchError::ShuttingDown)?
+        .map_err(FetchError::Files)
+}

@@ -1,0 +1,154 @@
+//! Decides which bytes of a folder go into which chunk of its archive.
+//!
+//! Each chunk takes about 70 bytes of the replicated state, and a checkpoint may have 65,536. The limits here keep 2 TiB below that.
+
+use std::fs;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::checkpoint::{CHUNK_BYTES, CHUNK_BYTES_MAX};
+
+/// Smaller files share their chunks with the headers of the archive.
+pub(super) const OWN_BYTES_MIN: u64 = 1 << 20;
+const OWN_FILES_MAX: u64 = 1_024;
+const CHUNKS_PER_FILE: u64 = 16;
+const SHARED_CHUNKS_MAX: u64 = 8_192;
+/// An archive consists of such blocks, and ends with two empty ones.
+const BLOCK_BYTES: u64 = 512;
+
+#[derive(Clone)]
+pub(super) enum Piece {
+    Bytes(Vec<u8>),
+    File(PathBuf, Range<u64>),
+}
+
+pub(super) type Chunk = Vec<Piece>;
+
+#[derive(Default)]
+pub(super) struct Layout {
+    pub chunks: Vec<Chunk>,
+    /// The name, the path and the size of each file.
+    pub files: Vec<(PathBuf, PathBuf, u64)>,
+    /// The size of a shared chunk, and how many bytes the last chunk can still take.
+    shared_bytes: u64,
+    room: u64,
+}
+
+/// The chunks of a file that has its own. They depend only on its size. None is smaller than [`CHUNK_BYTES`], unless the file is.
+pub(super) fn ranges_of(bytes: u64) -> impl Iterator<Item = Range<u64>> {
+    let least = CHUNK_BYTES as u64;
+    let size = (bytes / CHUNKS_PER_FILE)
+        .next_power_of_two()
+        .clamp(least, CHUNK_BYTES_MAX);
+    let count = bytes.saturating_sub(least) / size + 1;
+    (0..count).map(move |index| {
+        index * size..if index + 1 == count {
+            bytes
+        } else {
+            (index + 1) * size
+        }
+    })
+}
+
+impl Layout {
+    /// `is_last`: whether the archive ends with this folder.
+    pub fn of(folder: &Path, is_last: bool) -> io::Result<Layout> {
+        let mut walk = ignore::WalkBuilder::new(folder);
+        walk.standard_filters(false)
+            .follow_links(true)
+            .sort_by_file_name(Ord::cmp);
+        let mut entries = Vec::new();
+        for entry in walk.build() {
+            let path = entry.map_err(io::Error::other)?.into_path();
+            entries.push((fs::metadata(&path)?, path));
+        }
+        entries.retain(|(entry, path)| path != folder && (entry.is_file() || entry.is_dir()));
+        let mut sizes = Vec::from_iter(entries.iter().map(|(entry, _)| entry.len()));
+        sizes.sort_unstable();
+        let too_small = sizes
+            .iter()
+            .rev()
+            .nth(OWN_FILES_MAX as usize)
+            .map_or(0, |bytes| bytes + 1);
+        let own_bytes_min = too_small.max(OWN_BYTES_MIN);
+        let total: u64 = sizes.iter().filter(|bytes| **bytes < own_bytes_min).sum();
+        // A restore knows the chunks with headers by their small size, and fetches them first.
+        let shared_bytes = (OWN_BYTES_MIN - BLOCK_BYTES).max(total / SHARED_CHUNKS_MAX);
+        let mut layout = Layout {
+            shared_bytes,
+            ..Layout::default()
+        };
+        let mut headers = tar::Builder::new(Vec::new());
+        for (entry, path) in entries {
+            let (name, mut header) = (
+                path.strip_prefix(folder).map_err(io::Error::other)?,
+                tar::Header::new_gnu(),
+            );
+            header.set_metadata(&entry);
+            headers.append_data(&mut header, name, io::empty())?;
+            layout.add_bytes(&std::mem::take(headers.get_mut()));
+            if entry.is_dir() {
+                continue;
+            }
+            let (bytes, piece) = (entry.len(), |range| Piece::File(path.clone(), range));
+            if bytes >= own_bytes_min {
+                layout
+                    .chunks
+                    .extend(ranges_of(bytes).map(|range| vec![piece(range)]));
+                layout.room = 0;
+            } else {
+                layout.add_shared(bytes, piece);
+            }
+            layout.add_bytes(&vec![
+                0;
+                (bytes.next_multiple_of(BLOCK_BYTES) - bytes) as usize
+            ]);
+            layout.files.push((name.to_owned(), path.clone(), bytes));
+        }
+        if is_last {
+            layout.add_bytes(&[0; 2 * BLOCK_BYTES as usize]);
+        }
+        Ok(layout)
+    }
+
+    fn add_bytes(&mut self, bytes: &[u8]) {
+        self.add_shared(bytes.len() as u64, |range| {
+            Piece::Bytes(bytes[range.start as usize..range.end as usize].to_vec())
+        });
+    }
+
+    fn add_shared(&mut self, bytes: u64, piece: impl Fn(Range<u64>) -> Piece) {
+        let mut start = 0;
+        while start < bytes {
+            if self.room == 0 {
+                self.chunks.push(Vec::new());
+                self.room = self.shared_bytes;
+            }
+            let count = self.room.min(bytes - start);
+            self.chunks
+                .last_mut()
+                .into_iter()
+                .for_each(|chunk| chunk.push(piece(start..start + count)));
+            (start, self.room) = (start + count, self.room - count);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_chunks_of_a_file_cover_it_and_are_few(shift in 0..42, fraction in 0.0..1.0) {
+            let bytes = ((1_u64 << shift) as f64 * fraction) as u64;
+            let ranges = Vec::from_iter(ranges_of(bytes));
+            prop_assert_eq!(ranges.iter().try_fold(0, |end, range| (range.start == end).then_some(range.end)), Some(bytes));
+            prop_assert!(ranges.iter().all(|range| range.end - range.start >= bytes.min(CHUNK_BYTES as u64)));
+            prop_assert!(ranges.len() as u64 <= CHUNKS_PER_FILE.max(bytes.div_ceil(CHUNK_BYTES_MAX)));
+        }
+    }
+}

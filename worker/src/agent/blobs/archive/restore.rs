@@ -1,0 +1,268 @@
+//! Unpacks a checkpoint while it is downloaded. This also reads archives whose chunks ignore the borders of their files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bonfire_domain::checkpoint::CheckpointPart;
+use bonfire_domain::dataset::BlobRef;
+use tokio::sync::{mpsc, oneshot};
+
+use super::super::fetcher::{BlobFetcher, FetchError};
+use super::layout::OWN_BYTES_MIN;
+use super::{on_disk, read};
+
+/// For each blob, gives a function that takes the positions which its download reaches.
+pub type Counter<'a> = &'a (dyn Fn() -> Arc<dyn Fn(u64) + Send + Sync> + Sync);
+
+/// What is left to do after the headers are read.
+#[derive(Default)]
+struct Plan {
+    /// The chunks that lie within one file: its name, and the offset in it.
+    chunks: Vec<(BlobRef, PathBuf, u64)>,
+    /// The mode and the time of each such file. Writing would change the time.
+    files: BTreeMap<PathBuf, (u32, u64)>,
+}
+
+/// Unpacks each part into its folder. `kept`: a folder that may still have the files from which the parts were uploaded.
+///
+/// # Errors
+/// [`FetchError::Gone`] if the fleet has no intact copy of a chunk.
+pub async fn unpack(
+    fetcher: &BlobFetcher,
+    parts: &[(&CheckpointPart, &Path)],
+    kept: &Path,
+    counter: Counter<'_>,
+) -> Result<(), FetchError> {
+    let mut cached = BTreeSet::from_iter(parts.iter().flat_map(|(part, _)| part.chunks.clone()));
+    let _pin = fetcher.cache.pin(cached.iter().map(|chunk| chunk.digest));
+    let to_cache = |fetcher: BlobFetcher, blob: BlobRef| {
+        let count = counter();
+        async move { fetcher.fetch(blob, true).await.map(|()| count(blob.bytes)) }
+    };
+    cached.retain(|chunk| !is_large(chunk));
+    fetcher
+        .transfer_all(cached.iter().copied().collect(), to_cache)
+        .await?;
+
+    let (mut places, mut rounds, mut files) =
+        (BTreeMap::new(), [Vec::new(), Vec::new()], Vec::new());
+    for &(part, into) in parts {
+        let (wanted, mut requests) = mpsc::channel(1);
+        let starts = part.chunks.iter().scan(0, |end, chunk| {
+            Some((std::mem::replace(end, *end + chunk.bytes), *chunk))
+        });
+        let (chunks, root) = (BTreeMap::from_iter(starts), into.to_owned());
+        let reading = tokio::spawn(on_disk(move || read_headers(&chunks, &wanted, &root)));
+        while let Some((blob, answer)) = requests.recv().await {
+            if cached.insert(blob) {
+                to_cache(fetcher.clone(), blob).await?;
+            }
+            // Fails only if the reader has panicked.
+            let _ = answer.send(fetcher.cache.path(blob.digest));
+        }
+        let plan = reading.await.map_err(|_| FetchError::ShuttingDown)??;
+        files.extend(
+            plan.files
+                .into_iter()
+                .map(|(name, file)| (into.join(name), file)),
+        );
+        for (blob, name, offset) in plan.chunks {
+            let to = (into.join(&name), offset);
+            // Files often have equal content, as `last.pt` and `best.pt` do. A repeated chunk is copied from its first place.
+            let first = places.entry(blob).or_insert_with(|| to.clone()).clone();
+            let sources = [
+                (kept.join(&part.name).join(name), offset),
+                (fetcher.cache.path(blob.digest), 0),
+            ];
+            match first == to {
+                true => rounds[0].push((blob, sources.to_vec(), to)),
+                false => rounds[1].push((blob, vec![first], to)),
+            }
+        }
+    }
+    for round in rounds {
+        fetcher
+            .transfer_all(round, |fetcher, (blob, from, to)| {
+                place(fetcher, blob, from, to, counter())
+            })
+            .await?;
+    }
+    on_disk(move || {
+        files.into_iter().try_for_each(|(path, (mode, seconds))| {
+            let file = File::open(path)?;
+            file.set_modified(
+                SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.min(u32::MAX.into())),
+            )?;
+            file.set_permissions(Permissions::from_mode(mode & 0o777))
+        })
+    })
+    .await
+}
+
+fn is_large(chunk: &BlobRef) -> bool {
+    chunk.bytes >= OWN_BYTES_MIN
+}
+
+/// Writes a chunk to its place. Only its digest shows whether one of the `sources` on this machine has it.
+async fn place(
+    fetcher: BlobFetcher,
+    blob: BlobRef,
+    sources: Vec<(PathBuf, u64)>,
+    (to, offset): (PathBuf, u64),
+    count: Arc<dyn Fn(u64) + Send + Sync>,
+) -> Result<(), FetchError> {
+    let target = to.clone();
+    let copied = on_disk(move || {
+        let mut file = File::options().write(true).open(target)?;
+        let mut copy = |(from, start): (PathBuf, u64)| {
+            file.seek(SeekFrom::Start(offset))?;
+            read(&from, start..start + blob.bytes, |bytes| {
+                file.write_all(bytes)
+            })
+        };
+        Ok(sources
+            .into_iter()
+            .any(|source| copy(source).ok() == Some(blob.digest)))
+    });
+    if !copied.await? {
+        let count = Arc::clone(&count);
+        fetcher
+            .with_progress(move |position| count(position))
+            .fetch_into(blob, &to, offset)
+            .await?;
+    }
+    count(blob.bytes);
+    Ok(())
+}
+
+type Wanted = mpsc::Sender<(BlobRef, oneshot::Sender<PathBuf>)>;
+
+/// Unpacks all but the large chunks that lie within one file. `chunks`: by their offsets in the archive.
+fn read_headers(chunks: &BTreeMap<u64, BlobRef>, wanted: &Wanted, into: &Path) -> io::Result<Plan> {
+    let reader = || Reader {
+        chunks,
+        wanted,
+        position: 0,
+        open: None,
+    };
+    let (mut archive, mut rest, mut plan) =
+        (tar::Archive::new(reader()), reader(), Plan::default());
+    fs::create_dir_all(into)?;
+    for entry in archive.entries_with_seek()? {
+        let mut entry = entry?;
+        let (name, kind) = (entry.path()?.into_owned(), entry.header().entry_type());
+        // Workers store no links, so nothing leads out of the folder.
+        if kind.is_symlink()
+            || kind.is_hard_link()
+            || !name
+                .components()
+                .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+        {
+            return Err(io::Error::other(format!(
+                "{} is no plain file within the checkpoint",
+                name.display()
+            )));
+        }
+        let path = into.join(&name);
+        if kind.is_dir() {
+            fs::create_dir_all(path)?;
+        } else if !kind.is_file() || entry.size() < OWN_BYTES_MIN {
+            entry.unpack_in(into)?;
+        } else if plan
+            .files
+            .insert(
+                name.clone(),
+                (entry.header().mode()?, entry.header().mtime()?),
+            )
+            .is_none()
+        {
+            // Otherwise several ranks have saved the same file.
+            path.parent().map(fs::create_dir_all).transpose()?;
+            let (mut file, start) = (File::create(path)?, entry.raw_file_position());
+            let end = start.saturating_add(entry.size());
+            rest.position = start;
+            while rest.position < end {
+                let (chunk_start, chunk) = rest.chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
+                let (offset, count) = (
+                    rest.position - start,
+                    end.min(chunk_start + chunk.bytes) - rest.position,
+                );
+                if count == chunk.bytes && is_large(&chunk) {
+                    plan.chunks.push((chunk, name.clone(), offset));
+                    rest.position += count;
+                } else {
+                    file.seek(SeekFrom::Start(offset))?;
+                    io::copy(
+                        &mut io::BufReader::with_capacity(
+                            super::READ_BYTES,
+                            rest.by_ref().take(count),
+                        ),
+                        &mut file,
+                    )?;
+                }
+            }
+        }
+    }
+    Ok(plan)
+}
+
+/// Reads an archive from the cache, and asks for each chunk that it needs there.
+struct Reader<'a> {
+    chunks: &'a BTreeMap<u64, BlobRef>,
+    wanted: &'a Wanted,
+    position: u64,
+    open: Option<(BlobRef, File)>,
+}
+
+impl Reader<'_> {
+    /// The chunk at the position, and its offset.
+    fn chunk(&self) -> Option<(u64, BlobRef)> {
+        let (start, chunk) = self.chunks.range(..=self.position).next_back()?;
+        (self.position < start + chunk.bytes).then_some((*start, *chunk))
+    }
+}
+
+impl Read for Reader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some((start, chunk)) = self.chunk() else {
+            return Ok(0);
+        };
+        let file = match self.open.take().filter(|open| open.0 == chunk) {
+            Some((_, file)) => file,
+            None => {
+                // Both fail if the attempt has ended.
+                let (answer, path) = oneshot::channel();
+                self.wanted
+                    .blocking_send((chunk, answer))
+                    .map_err(|_| io::ErrorKind::BrokenPipe)?;
+                File::open(
+                    path.blocking_recv()
+                        .map_err(|_| io::ErrorKind::BrokenPipe)?,
+                )?
+            }
+        };
+        let count = buffer
+            .len()
+            .min((start + chunk.bytes - self.position) as usize);
+        file.read_exact_at(&mut buffer[..count], self.position - start)?;
+        (self.open, self.position) = (Some((chunk, file)), self.position + count as u64);
+        Ok(count)
+    }
+}
+
+impl Seek for Reader<'_> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::Current(distance) => self.position.checked_add_signed(distance),
+            SeekFrom::End(_) => None,
+        };
+        self.position = position.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.position)
+    }
+}

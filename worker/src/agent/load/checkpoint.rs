@@ -1,0 +1,137 @@
+//! Downloads the checkpoint from which an attempt continues.
+
+use std::io;
+use std::sync::Arc;
+
+use bonfire_domain::checkpoint::{CheckpointManifest, MANIFEST_BYTES_MAX};
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::order::{Activity, StartOrder};
+
+use super::Loader;
+use crate::agent::blobs::archive::restore::unpack;
+use crate::agent::blobs::cache::Pin;
+use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
+use crate::agent::blobs::publish::kept_files;
+use crate::agent::blobs::remove;
+use crate::protocol::draft::{PARTS, UNPACKED, UNPACKED_BESIDE};
+use crate::protocol::frames::LocalCheckpoint;
+
+impl Loader {
+    /// The files of a program are unpacked into the attempt's folder. The chunks of a built-in model stay in the cache.
+    pub(super) async fn load_checkpoint(
+        &self,
+        order: &StartOrder,
+        is_program: bool,
+        pins: &mut Vec<Pin>,
+    ) -> Result<Option<LocalCheckpoint>, AttemptEnd> {
+        let Some((step, blob)) = order
+            .from
+            .as_ref()
+            .and_then(|from| Some((from.step, from.manifest?)))
+        else {
+            return Ok(None);
+        };
+        let damaged = |text: String| failed(Failure::DamagedCheckpoint { step }, text);
+        let from_error = |error: FetchError| match error {
+            FetchError::Gone { .. } => damaged(error.to_string()),
+            FetchError::Files(error) if error.kind() == io::ErrorKind::Other => {
+                damaged(error.to_string())
+            }
+            // The checkpoint may be intact, for example if the disk of this machine is full.
+            error => failed(Failure::Io, error),
+        };
+        // Attempts that continue from it at the same time take turns, so that only the first one fills the cache.
+        let lock = self.fetcher.cache.transfer_lock(blob.digest);
+        let (_turn, is_first) = match lock.try_lock() {
+            Ok(turn) => (turn, true),
+            Err(_) => (lock.lock().await, false),
+        };
+        let json = self
+            .fetcher
+            .read(blob.digest, MANIFEST_BYTES_MAX)
+            .await
+            .map_err(from_error)?;
+        let manifest = CheckpointManifest::parse(&json)
+            .map_err(|e| damaged(format!("its manifest is invalid: {e}")))?;
+        let mut files = Vec::new();
+        if !is_program {
+            pins.push(
+                self.fetcher
+                    .cache
+                    .pin(manifest.chunks().iter().map(|blob| blob.digest)),
+            );
+            self.fill_cache(&manifest, is_first)
+                .await
+                .map_err(from_error)?;
+            files.extend(
+                manifest
+                    .chunks()
+                    .into_iter()
+                    .map(|blob| self.local_blob(blob)),
+            );
+        } else if manifest.parts.iter().all(|part| part.name != PARTS[0]) {
+            return Err(damaged("it has no files".to_owned()));
+        } else if self.members_before(order) == 0 {
+            self.unpack_files(order, blob, &manifest)
+                .await
+                .map_err(from_error)?;
+        }
+        Ok(Some(LocalCheckpoint { manifest, files }))
+    }
+
+    async fn fill_cache(
+        &self,
+        manifest: &CheckpointManifest,
+        is_first: bool,
+    ) -> Result<(), FetchError> {
+        let chunks = Vec::from_iter(manifest.chunks());
+        let stage = Arc::new(self.progress.begin(
+            Activity::DownloadingCheckpoint,
+            chunks.iter().map(|blob| blob.bytes).sum(),
+        ));
+        let fetch = |fetcher: BlobFetcher, blob: BlobRef| {
+            let count = stage.counter();
+            async move {
+                if is_first || !fetcher.has_intact(blob, false).await {
+                    fetcher
+                        .with_progress(count.clone())
+                        .fetch(blob, true)
+                        .await?;
+                }
+                count(blob.bytes);
+                Ok(())
+            }
+        };
+        self.fetcher.transfer_all(chunks, fetch).await.map(drop)
+    }
+
+    async fn unpack_files(
+        &self,
+        order: &StartOrder,
+        blob: BlobRef,
+        manifest: &CheckpointManifest,
+    ) -> Result<(), FetchError> {
+        let stage = Arc::new(self.progress.begin(
+            Activity::DownloadingCheckpoint,
+            manifest.parts.iter().map(|part| part.bytes).sum(),
+        ));
+        let (_pin, kept) = (
+            self.fetcher.cache.pin([blob.digest]),
+            kept_files(&self.fetcher.cache, blob.digest),
+        );
+        let folders = [UNPACKED, UNPACKED_BESIDE].map(|name| self.spool_of(order).join(name));
+        for folder in &folders {
+            remove(folder).await;
+        }
+        let parts = manifest
+            .parts
+            .iter()
+            .filter(|part| part.name.starts_with(PARTS[0]));
+        let parts = parts.map(|part| (part, folders[usize::from(part.name != PARTS[0])].as_path()));
+        unpack(&self.fetcher, &Vec::from_iter(parts), &kept, &|| {
+            Arc::new(stage.counter())
+        })
+        .await
+    }
+}

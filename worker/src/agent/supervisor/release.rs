@@ -1,0 +1,66 @@
+//! Gives the slot of an attempt that only uploads to the next attempt, so that GPUs do not wait for the network.
+
+use bonfire_domain::Slot;
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::session::{ExecutorEvent, SessionInput};
+use bonfire_store::free_bytes;
+
+use super::SlotSupervisors;
+
+/// If so many attempts of a slot upload, the network is the limit, and further ones would only put more results at risk.
+const UPLOADING_MAX: usize = 3;
+/// A next trial like this one needs room for its own files, for its newest checkpoint and for its best one.
+const COPIES: u64 = 3;
+const FREE_BYTES_MIN: u64 = 1 << 30;
+
+impl SlotSupervisors {
+    /// Must be called regularly.
+    pub(in crate::agent) fn release_slots(&mut self) -> Vec<SessionInput> {
+        // The successors of other attempts may not have written anything yet.
+        let released = self.attempts().filter(|attempt| attempt.has_released_slot);
+        let mut promised: u64 = released
+            .map(|attempt| COPIES * attempt.progress.largest_bytes)
+            .sum();
+        let mut inputs = Vec::new();
+        for (slot, supervisor) in (0..).map(Slot).zip(&mut self.supervisors) {
+            let has_room = supervisor.attempts.len() < UPLOADING_MAX;
+            let Some(attempt) = supervisor
+                .attempts
+                .last_mut()
+                .filter(|attempt| has_room && !attempt.has_released_slot)
+            else {
+                continue;
+            };
+            // After a failure, the machine is looked at first, and the coordinator may set the slot aside.
+            let has_ended_well = matches!(
+                attempt.end,
+                Some(AttemptEnd::Reached | AttemptEnd::Yielded | AttemptEnd::Stopped)
+            );
+            let Some(upload) = attempt
+                .last_uploads()
+                .filter(|upload| has_ended_well && upload.left_bytes > 0)
+            else {
+                continue;
+            };
+            attempt.progress.largest_bytes = attempt.progress.largest_bytes.max(upload.left_bytes);
+            let needed = COPIES * attempt.progress.largest_bytes;
+            if free_bytes(self.loader.spool()) >= FREE_BYTES_MIN + promised + needed {
+                promised += needed;
+                (
+                    attempt.has_released_slot,
+                    attempt.listening,
+                    attempt.data_files,
+                ) = (true, None, None);
+                attempt.pins.clear();
+                inputs.extend([
+                    SessionInput::Executor {
+                        slot,
+                        event: ExecutorEvent::Released,
+                    },
+                    SessionInput::Changed,
+                ]);
+            }
+        }
+        inputs
+    }
+}
