@@ -36,7 +36,7 @@ if [ "${1:-}" = reader ]; then
 fi
 
 if [ "${1:-}" = store ]; then
-  # Further arguments are --pairs N and --mib SIZE. BONFIRE_BIN may name a binary that is already built.
+  # Further arguments are --pairs N and --mb SIZE .... BONFIRE_BIN may name a binary that is already built.
   [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
   export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}"
   weed="$(bench/peers/install.sh weed)"
