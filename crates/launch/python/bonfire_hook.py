@@ -12,6 +12,7 @@ import select
 import sys
 import time
 from _thread import _local
+from collections import deque
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from weakref import WeakKeyDictionary
@@ -109,6 +110,7 @@ def _as_job(function: Any, is_daemon: bool) -> tuple[Any, Callable[[], None]]:
             job.has_failed = True
             raise
         finally:
+            _end_item()
             _thread.job = None
             job.end(part)
 
@@ -133,6 +135,37 @@ def _submit(*arguments: Any, **options: Any) -> Any:
     future = submit(pool, run, *task[1:], **options)
     future.add_done_callback(lambda future: future.cancelled() and cancel())
     return future
+
+
+def _put_item(put: Any, queue: Any, item: Any) -> None:
+    """One thread may take all saves from a queue. Each item that the training puts there is a job of its own."""
+    put(queue, item)
+    job = _Job() if _steps and not getattr(_thread, "job", None) else None
+    jobs = vars(queue).setdefault("_bonfire_jobs", deque())
+    jobs.append(job)
+    while len(jobs) > len(queue.queue):  # the script has cleared the queue
+        jobs.popleft()
+
+
+def _get_item(get: Any, queue: Any) -> Any:
+    jobs = vars(queue).get("_bonfire_jobs")
+    job = jobs.popleft() if jobs and len(jobs) == len(queue.queue) else None
+    if job and getattr(_thread, "job", None):
+        job.parts.add(0)
+        _thread.job, _thread.item = job, (queue, job, _thread.job)
+    return get(queue)
+
+
+def _end_item(queue: Any = None) -> None:
+    source, job, outer = getattr(_thread, "item", None) or (None, None, None)
+    if job and (queue is None or queue is source):
+        _thread.job, _thread.item = _thread.job and outer, None
+        job.end(0)
+
+
+def _await_item(get: Any, queue: Any, *arguments: Any, **options: Any) -> Any:
+    _end_item(queue)
+    return get(queue, *arguments, **options)
 
 
 def _step() -> None:
@@ -315,6 +348,9 @@ def _install() -> None:
     around("h5py", "File.__init__", _open_hdf5)
     around("threading", "Thread.start", _start_thread)
     around("concurrent.futures.thread", "ThreadPoolExecutor.submit", _submit)
+    around("queue", "Queue._put", _put_item)
+    around("queue", "Queue._get", _get_item)
+    around("queue", "Queue.get", _await_item)
     if _EARLIER:
         __import__("bonfire_restored_paths").move_folders(_EARLIER, _WORK[0])
     sys.addaudithook(_on_audit)

@@ -13,7 +13,7 @@ from support.own_checkpoints import commands_in, write_optimizer, write_spec
 from support.paths import BONFIRE, ROOT
 
 # The weights are the number of steps, and the loss is their distance from 2.25. No script takes any time to train.
-HEAD = """import bonfire, json, os, shutil, signal, sys, threading, time
+HEAD = """import bonfire, json, os, queue, shutil, signal, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 from torch.optim.optimizer import step
 w = 0
@@ -36,6 +36,9 @@ HABITS = {
     "edits": f"save()\n{LOOP}report(); save(mode='r+')",
     "reuses a file": f"save()\n{LOOP}report(); os.rename('last/a', 'b'); save(name='b'); os.rename('b', 'last/a')",
     "pool": f"pool = ThreadPoolExecutor(1)\n{LOOP}report(); pool.submit(lambda w=w: (time.sleep(0.1), save(w)))",
+    "queue": "q = queue.Queue()\n"
+    "threading.Thread(target=lambda: [(time.sleep(0.1), save(w)) for w in iter(q.get, 0)]).start()\n"
+    f"{LOOP}report(); q.put(w)\nq.put(0)",
     "thread": "for _ in range(2): train(); train(); report(); save(); "
     "t = threading.Timer(0.2, save, [w, 'w', 'last/b']); t.start(); train(); t.join()",
     "stalled worker": f"{LOOP}os.system(f'kill -STOP {{os.getppid()}}; (sleep 0.2; kill -CONT {{os.getppid()}}) &'); "
@@ -97,6 +100,20 @@ assert os.path.samefile(kept, "last/a") == {is_linked}
     write_project(tmp_path, script, env=variables)
     commands_in(tmp_path)("run", "tune.yaml")
     assert exported(tmp_path, "last/0") == [1]
+
+
+def test_a_rung_waits_for_its_save_in_the_background(tmp_path):
+    script = """
+if bonfire.resume: print("has", sorted(os.listdir("last"))); sys.exit()
+train(); report()
+threading.Thread(target=lambda: (save(1), time.sleep(1), save(1, name="last/b"))).start()
+while not os.path.exists("last/a"): time.sleep(0.01)
+train(); report(); time.sleep(600)
+"""
+    write_project(tmp_path, script)
+    scheduler = "search.scheduler={kind: asha, min: 1, max: 2, eta: 2, pause: true}"
+    commands_in(tmp_path)("run", "tune.yaml", "--set", scheduler)
+    assert exported(tmp_path, "last/0") == [1, 1]
 
 
 RESUMES = """

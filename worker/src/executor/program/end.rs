@@ -224,6 +224,7 @@ impl Run<'_> {
     fn facts(&self, stop: &Stop, writing: &mut Writing) -> Facts {
         let Activity {
             is_pending,
+            is_in_background,
             last_write,
         } = self.checkpoint_activity();
         let needs_look = stop.save && (is_pending || stop.depends_on_writing());
@@ -233,7 +234,11 @@ impl Run<'_> {
                 .flatten(),
             now: Instant::now(),
             epoch: self.current_position().epoch,
-            has_saved: self.is_past_rung() || stop.has_checkpoint(&self.saves),
+            // The checkpoint of a rung may take longer than the next epoch.
+            has_saved: match self.is_past_rung() {
+                true => self.is_saved_at_rung || !is_in_background,
+                false => stop.has_checkpoint(&self.saves),
+            },
             is_pending,
             save_delay: self.saves.delay,
             follows_first: self.started.team.as_ref().is_some_and(Team::follows_first),

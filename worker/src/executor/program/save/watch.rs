@@ -89,6 +89,8 @@ enum Event {
 pub struct Activity {
     /// Whether it has begun one that is not known to be complete.
     pub is_pending: bool,
+    /// Whether a job is still writing one that is not from after the rung.
+    pub is_in_background: bool,
     /// When it was last seen to write that, or was expected to go on with it.
     pub last_write: Option<Instant>,
 }
@@ -418,6 +420,16 @@ impl Watch {
     fn show_activity(&self, is_writing: bool) {
         let mut shown = self.activity.lock().unwrap_or_else(PoisonError::into_inner);
         shown.is_pending = self.progress.pending().is_some() || self.told().is_some();
+        let values = &self.progress.timeline.values;
+        let is_wanted = |told: Told| {
+            values
+                .iter()
+                .rfind(|value| value.time <= told.moment.start)
+                .is_none_or(|value| !value.is_after_rung)
+        };
+        shown.is_in_background = self
+            .told()
+            .is_some_and(|told| told.is_unfinished && is_wanted(told));
         shown.last_write = is_writing.then(Instant::now).or(shown.last_write);
     }
 
