@@ -6,13 +6,11 @@ use super::*;
 use crate::executor::program::report::hook::{Author, Fact, Record};
 use crate::executor::trial::Position;
 
+type Kept = Option<Vec<(usize, u64)>>;
+
 /// Plays a story, and asks for each pair as early as it can. A number is milliseconds, `train` changes the weights unseen, and `step` seen.
 /// The weights count their changes, and lines have that number as their epoch. Returns the weights and the pair of each save, and the rivals.
-fn play(
-    story: &str,
-    has_objective: bool,
-    best: u64,
-) -> (Vec<(u64, Pair)>, Option<Vec<(usize, u64)>>) {
+fn play(story: &str, has_objective: bool, best: u64) -> (Vec<(u64, Pair)>, Kept) {
     let (mut timeline, mut rivals) = (Timeline::default(), Rivals::new(Goal::Minimize));
     (timeline.has_objective, timeline.read_until) = (has_objective, Duration::MAX);
     let (mut time, mut weights, mut saves, mut pairs) =
