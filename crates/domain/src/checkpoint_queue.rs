@@ -58,8 +58,16 @@ impl QueueRetention {
     /// `sweep`: the spec with the search.
     pub fn new(sweep: &Spec, order: &StartOrder) -> QueueRetention {
         let require = sweep.search.as_ref().map(|search| search.require.clone());
+        // See `cluster/fallback.rs`.
+        let needs_fallback = sweep
+            .program
+            .iter()
+            .any(|program| !program.checkpoint_files.is_empty());
         QueueRetention {
-            keep_last: sweep.checkpoint.keep_last,
+            keep_last: sweep
+                .checkpoint
+                .keep_last
+                .max(if needs_fallback { 2 } else { 0 }),
             keep_best: sweep.checkpoint.keep_best,
             goal: sweep.objective.goal,
             require: require.unwrap_or_default(),
