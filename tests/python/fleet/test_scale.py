@@ -111,7 +111,9 @@ def test_a_checkpoint_with_growing_chunks_is_continued_and_exported(fleet, mib):
     assert (trial["state"], trial["attempt_history"][-1]["from_step"]) == ("completed", trial["checkpoints"][0]["step"])
 
     part = fleet.json("checkpoint", "show", "last/0")["contents"]["parts"][0]
-    assert [chunk["bytes"] for chunk in part["chunks"]] == list(chunk_sizes(part["bytes"]))
+    header, *own, end = (chunk["bytes"] for chunk in part["chunks"])
+    assert (header, sum(own), end) == (512, mib << 20, 1024)
+    assert len(own) <= max(16, mib / 256 + 1) and len(set(own[:-1])) == 1 and min(own) >= 4 << 20
     fleet.run("checkpoint", "export", "last/0", "exported")
     with (fleet.folder / "exported").open("rb") as file:
         assert hashlib.file_digest(file, "sha256").hexdigest() == digest.hexdigest()
