@@ -326,9 +326,10 @@ def _adapt_optimizers(module: Any) -> None:
 
 def _begin_process() -> None:
     global _steps
+    # A forked child has the weights from the time of the fork, however late it first runs.
+    _tell("start", str(os.getppid()))
     _steps, _thread.job = 0, None
     _jobs.clear()
-    _tell("start")
 
 
 def _install() -> None:

@@ -36,6 +36,7 @@ HABITS = {
     "edits": f"save()\n{LOOP}report(); save(mode='r+')",
     "reuses a file": f"save()\n{LOOP}report(); os.rename('last/a', 'b'); save(name='b'); os.rename('b', 'last/a')",
     "pool": f"pool = ThreadPoolExecutor(1)\n{LOOP}report(); pool.submit(lambda w=w: (time.sleep(0.1), save(w)))",
+    "fork": "for _ in range(2): train(); train(); report(); os.fork() or (save(), os._exit(0)); train(); os.wait()",
     "queue": "q = queue.Queue()\n"
     "threading.Thread(target=lambda: [(time.sleep(0.1), save(w)) for w in iter(q.get, 0)]).start()\n"
     f"{LOOP}report(); q.put(w)\nq.put(0)",

@@ -206,7 +206,10 @@ impl Reader {
         );
         let text = fields.next()?;
         if kind == "start" {
-            self.births.insert(pid, (self.counts.steps, time));
+            // Only a forked child begins with steps: those of its parent.
+            let parent = self.births.get(&text.parse().ok()?).filter(|_| steps > 0);
+            let earlier = parent.map_or(self.counts.steps, |parent| parent.0.saturating_add(steps));
+            self.births.insert(pid, (earlier, time));
         }
         let (earlier_steps, born) = self.births.get(&pid).copied().unwrap_or_default();
         let author = Author {

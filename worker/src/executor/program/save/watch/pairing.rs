@@ -251,7 +251,12 @@ impl<'a> Case<'a> {
         let has_headings = is_split(Duration::ZERO, until) && !timeline.has_untrained_save;
         let may_be_late = timeline.values.back().is_none_or(|last| last.may_be_late)
             || timeline.lacks_line(until);
-        let mut pair = self.with(own, may_be_late || !(is_adjacent || has_headings));
+        // Another thread or process has written it while the training went on, so its weights may be of any age.
+        let is_undated = self.save.known.is_none() && timeline.step_count() > 0;
+        let mut pair = self.with(
+            own,
+            may_be_late || is_undated || !(is_adjacent || has_headings),
+        );
         if own.is_none()
             && self.before.is_none()
             && timeline.previous.is_none()
