@@ -55,7 +55,7 @@ pub async fn upload(
     }
     if let (Content::Files { bytes }, Some(manifest)) = (written.content, written.manifest) {
         note_packed(&written.dir, written.step, manifest);
-        // Without that, a restart on this worker downloads the files.
+        // If this fails, a restart on this worker downloads the files.
         let _ = Cache::insert_folder(
             &written.dir,
             &kept_files(&fetcher.cache, manifest.digest),

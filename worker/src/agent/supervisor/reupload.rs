@@ -1,6 +1,7 @@
 //! Uploads blobs again that the coordinator has deleted.
 
 use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::session::Session;
 use bonfire_domain::{AttemptId, Digest, Slot};
 
 use super::{SlotSupervisors, TaskResult};
@@ -14,7 +15,7 @@ impl SlotSupervisors {
         &mut self,
         id: AttemptId,
         chunks: Vec<Digest>,
-        session: &bonfire_domain::session::Session,
+        session: &Session,
     ) {
         let refers_to_them = |checkpoint: &Checkpoint| {
             let mut blobs = checkpoint.chunks.iter().chain(&checkpoint.manifest);

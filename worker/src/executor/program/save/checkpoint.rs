@@ -63,7 +63,7 @@ impl PendingCheckpoint {
         (self.manifest.step, self.manifest.epoch, self.manifest.best)
     }
 
-    /// Writes files and folders into the checkpoint, and reports it to the agent.
+    /// Collects files and folders in the folder of the checkpoint, and hands that folder to the agent.
     ///
     /// - `beside`: see [`BESIDE`](crate::executor::program::folder::BESIDE); it need not exist. It is set if the paths are copies, which are
     ///   only linked.

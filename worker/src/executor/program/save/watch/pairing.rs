@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use super::timeline::{DELAY_MAX, Evaluation, Moment, Timeline};
 
-/// A program is taken to keep its order of saving and reporting. Unless a validation would then last so many times as long as an epoch,
+/// A program that has saved before it reported is taken to keep that order, unless a validation would last this many epochs.
 const VALIDATION_FACTOR: u32 = 5;
-/// or unless a value follows a save within this time, or within such a small part of the time before that save.
+/// A program that has reported first is taken to keep that order, unless a value follows a save at once: within this time, or within this
+/// fraction of the time before the save.
 const AT_ONCE: Duration = Duration::from_millis(50);
 const AT_ONCE_FACTOR: u32 = 50;
 /// A running mean with as many values as the one before is taken as final if no further one has come for this long.

@@ -11,9 +11,9 @@ use super::{Evaluation, Exit, Found, Place, Watch, delete};
 use crate::executor::program::folder::{BESIDE, Origin, copy_with, link_file};
 use crate::protocol::spool::{RIVAL, Version, note_source, versions_below};
 
-const ASSUMED: &str = "bonfire has assumed from their order which value belongs to which checkpoint, since no optimiser steps showed it. \
-If that is wrong, the best weights are among the trial's files, in possibly-best, unless a pipe or a buffer has delayed the values by two \
-saves or more. To make it certain, call bonfire.save";
+const ASSUMED: &str = "bonfire could not see after which optimiser step each checkpoint was saved, so it has assumed their values. Other \
+candidates for the best weights, if there are any, are among the trial's files, in possibly-best. They may miss the best weights if saves \
+lag behind, or if a pipe or a buffer delays the values. To make it certain, call bonfire.save";
 
 const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
 the trial continues without that value. To avoid that, save after the validation";
