@@ -137,7 +137,7 @@ impl HttpClient {
     }
 
     /// Whether the coordinator keeps blobs in an object store. False until it has responded to a request for a blob.
-    fn has_store(&self) -> bool {
+    pub fn has_store(&self) -> bool {
         self.store.is_offered.load(Ordering::Relaxed)
     }
 

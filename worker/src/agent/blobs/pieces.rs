@@ -202,9 +202,9 @@ impl PieceReader {
         self.downloaded_bytes
             .fetch_add(range.end - range.start, Ordering::Relaxed);
         let fetched = pieces.fetcher.call(|coordinator| async move {
-            let permits = match coordinator.blobs.transfers_max() {
-                1 => STORE_DOWNLOADS_MAX / COORDINATOR_DOWNLOADS_MAX,
-                _ => 1,
+            let permits = match coordinator.blobs.has_store() {
+                false => STORE_DOWNLOADS_MAX / COORDINATOR_DOWNLOADS_MAX,
+                true => 1,
             };
             let _permits = pieces.downloads.acquire_many(permits).await;
             coordinator.blobs.get_range(digest, range.clone()).await

@@ -29,6 +29,8 @@ const SWITCH: &str = "BONFIRE_HOOK";
 const TICK: Duration = Duration::from_nanos(1);
 /// How often the reading thread checks whether the attempt has ended.
 const POLL_MS: u16 = 100;
+/// How long the reading thread sleeps while the script trains. Waking a waiting reader would cost each step more than its record does.
+const STEP_PAUSE: Duration = Duration::from_millis(20);
 const GROWTHS_MAX: usize = 100_000;
 
 pub fn is_wanted(program: &Program) -> bool {
@@ -56,6 +58,8 @@ struct Reader {
     /// The time of the last record. Zero before the first one.
     last: Duration,
     counts: Counts,
+    /// The last record is a new step.
+    trains: bool,
     /// For each process: the program's steps when the process began, and that time. Ranks begin together, and so count alike.
     births: BTreeMap<u32, (u64, Duration)>,
     /// Sizes of the metrics file, each with the times of the two records between which the file has reached that size.
@@ -107,6 +111,7 @@ impl Hook {
             on_record: Box::new(on_record),
             last: Duration::ZERO,
             counts: Counts::default(),
+            trains: false,
             births: BTreeMap::new(),
             growths: VecDeque::new(),
             lines: Lines::new(metrics, &trial.spec.objective.metric),
@@ -117,7 +122,11 @@ impl Hook {
             .name("hook".to_owned())
             .spawn(move || {
                 while let Some(reader) = reader.upgrade() {
-                    Hook(reader).catch_up();
+                    let trains = std::mem::take(&mut Hook(reader).reader().trains);
+                    if trains {
+                        std::thread::sleep(STEP_PAUSE);
+                        continue;
+                    }
                     // After an interruption, the loop only looks again.
                     let _ = poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], POLL_MS);
                 }
@@ -232,6 +241,7 @@ impl Reader {
                 tell(Fact::Report);
             }
         }
+        self.trains = kind == "step";
         match kind {
             "step" => {
                 self.counts.steps = self.counts.steps.max(author.steps);
