@@ -185,6 +185,14 @@ impl Run<'_> {
                 self.is_saved_at_rung |= at.is_at_rung;
                 return Some((at.position, at.value));
             }
+            // The program repeats the step of its restored checkpoint. With the next step, this save would push each later one off its value.
+            Place::At(at)
+                if Some(at.position.step) == watched.saved_step
+                    && self.checkpoints == 0
+                    && !found.is_last =>
+            {
+                return None;
+            }
             Place::At(at) => Some(at.position.step),
             Place::After(step) => step,
             // It must not take the step of the first value from the checkpoint that follows.

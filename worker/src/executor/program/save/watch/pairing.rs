@@ -247,7 +247,10 @@ impl<'a> Case<'a> {
         let distance = if own == before { gap } else { wait };
         let has_time_to_train =
             start > timeline.previous.map_or(timeline.started, |save| save.end) + DELAY_MAX;
-        let is_adjacent = own.is_some() && distance <= DELAY_MAX && has_time_to_train;
+        // A value amid the writes proves nothing: a file such as `best.pt` after it may begin the next save.
+        let is_adjacent = own.is_some_and(|own| own.time <= start || own.time >= end)
+            && distance <= DELAY_MAX
+            && has_time_to_train;
         // After an early save, a heading may also stand between each save and its validation.
         let has_headings = is_split(Duration::ZERO, until) && !timeline.has_untrained_save;
         let may_be_late = timeline.values.back().is_none_or(|last| last.may_be_late)

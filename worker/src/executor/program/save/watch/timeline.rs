@@ -94,6 +94,17 @@ impl Timeline {
                 let time = self.steps.back().map_or(*time, |last| last.0.max(*time));
                 push(&mut self.steps, (time, author.steps), EVENTS_MAX);
             }
+            // The record of another worker may have come first, with a time that is too late by its way here. That time can be after
+            // the value of the step, which would then pass for a value of the weights before.
+            Fact::Step if author.process.0 == 0 => {
+                let count = self.steps.partition_point(|step| step.1 <= author.steps);
+                let late = self
+                    .steps
+                    .range_mut(..count)
+                    .rev()
+                    .take_while(|step| step.0 > *time);
+                late.for_each(|step| step.0 = *time);
+            }
             // Only the first worker reports values.
             _ if author.process.0 > 0 => {}
             Fact::Aside => self.asides.add(*time),
@@ -232,5 +243,32 @@ impl Timeline {
             }
             Place::After(_) | Place::Start => self.headings.has_any(end + DELAY_MAX, Duration::MAX),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::executor::program::report::hook::Author;
+
+    #[test]
+    fn a_late_time_from_another_worker_does_not_move_a_step() {
+        let mut timeline = Timeline::default();
+        for (rank, steps, seconds) in [(1, 1, 7), (1, 2, 8), (0, 1, 3), (0, 2, 5), (0, 2, 6)] {
+            let author = Author {
+                process: (rank, 1),
+                steps,
+                ..Author::default()
+            };
+            timeline.add_record(&Record {
+                author,
+                time: Duration::from_secs(seconds),
+                fact: Fact::Step,
+            });
+        }
+        assert_eq!(
+            [1, 2].map(|step| timeline.time_of_step(step).unwrap().as_secs()),
+            [3, 5]
+        );
     }
 }
