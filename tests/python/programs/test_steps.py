@@ -117,6 +117,17 @@ train(); report(); time.sleep(600)
     assert exported(tmp_path, "last/0") == [1, 1]
 
 
+def test_a_script_finds_the_restored_checkpoint_by_its_time(tmp_path):
+    script = """
+if bonfire.resume: sys.exit([max(["c2", "c4"], key=age) for age in (os.path.getmtime, os.path.getctime)] != ["c4"] * 2)
+for _ in range(4): train(); report(); os.mkdir(f"c{w}"); save(name=f"c{w}/a")
+train(); os.kill(os.getpid(), 9)
+"""
+    write_project(tmp_path, script, checkpoint={"files": "c*"})
+    commands_in(tmp_path)("run", "tune.yaml")
+    assert shown(tmp_path)["state"] == "completed"
+
+
 RESUMES = """
 if bonfire.resume: w = int(open("last/a").read()); print("continues from", w); CHECK
 else: open("config", "w").close()

@@ -67,6 +67,15 @@ bonfire.log(epoch=6, loss=9); time.sleep(600)
     slow.wait_for_log("has ['c-1', 'c-5']")
 
 
+def test_a_cancel_during_the_last_upload_does_not_complete_the_trial(slow):
+    slow.worker(rate=MIB / 20)
+    slow.submit(f'weights("w", 1, {30 * MIB}); bonfire.save("w", epoch=1)')
+    slow.wait_for_log("reached its target")
+    slow.run("sweep", "cancel", "last")
+    wait_until(lambda: slow.trial()["state"] != "running")
+    assert (slow.trial()["state"], slow.trial()["checkpoints"]) == ("cancelled", [])
+
+
 def test_the_next_trial_runs_while_the_last_one_uploads(slow):
     worker = slow.worker(rate=MIB / 20)
     script = f'weights("w", 1, {30 * MIB}); bonfire.save("w", epoch=1)'

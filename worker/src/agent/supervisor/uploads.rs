@@ -152,6 +152,10 @@ impl SlotSupervisors {
         attempt.uploads.clear();
         if let Some(epoch) = newest.or(uploading) {
             attempt.progress.lost_checkpoint = Some(lost_checkpoint(epoch, DISCARDED));
+            // Without its weights, the trial is not completed.
+            if attempt.end == Some(AttemptEnd::Reached) {
+                attempt.end = Some(AttemptEnd::Stopped);
+            }
         }
         if attempt.end.is_none() {
             let note = format!("not kept ({DISCARDED}): checkpoints that were not stored yet");

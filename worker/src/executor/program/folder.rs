@@ -183,6 +183,9 @@ impl Folder {
             path.parent().map(fs::create_dir_all).transpose()?;
             let to = origin.parent.as_ref().map(|parent| self.work.join(parent));
             move_into(&only_entry(&unpacked)?, to.as_ref().unwrap_or(&path))?;
+            // Scripts look for the match that was modified or changed last. The clock of files advances in ticks.
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            File::open(&path)?.set_modified(std::time::SystemTime::now())?;
         }
         Ok((path, Some(origin)))
     }
