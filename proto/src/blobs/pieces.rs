@@ -92,9 +92,6 @@ impl Reader {
 /// has read one, which adds up to several times [`MEMORY_BYTES_MAX`].
 fn read_range(file: &File, range: &Range<u64>) -> std::io::Result<Bytes> {
     let mut piece = MmapMut::map_anon((range.end - range.start) as usize)?;
-    // Without huge pages, the page faults cost more than the read. A kernel may lack huge pages.
-    #[cfg(target_os = "linux")]
-    let _ = piece.advise(memmap2::Advice::HugePage);
     file.read_exact_at(&mut piece, range.start)?;
     Ok(Bytes::from_owner(piece))
 }
