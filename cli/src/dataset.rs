@@ -145,7 +145,10 @@ async fn update(global: &Global, args: &UpdateDataset) -> Outcome {
     let newest = newest_of_any_kind(&link, name).await?;
     if newest.as_ref().is_some_and(|newest| newest.tree.is_some()) {
         let source = text::quoted(&documents::dataset(&link.fleet, name).await?.source);
-        let hint = format!("bonfire dataset add --as-files {source} --name {name}");
+        let flag = newest
+            .and_then(|newest| newest.tree?.place)
+            .map_or("", |_| " --in-place");
+        let hint = format!("bonfire dataset add --as-files{flag} {source} --name {name}");
         let text = format!("{name} has unchanged files, which are updated by adding them again");
         return Err(Error::invalid(text).hint_command(hint));
     }
@@ -319,8 +322,16 @@ fn describe(document: &DatasetDocument, checks: &[CheckResult]) -> String {
         ("files", format!("{count} ({})", text::bytes(bytes))),
         ("source", document.source.clone()),
     ];
-    if document.tree.is_some() {
-        facts[3] = ("kind", "unchanged files".to_owned());
+    if let Some(tree) = document.tree {
+        facts[3] = (
+            "kind",
+            if tree.in_place {
+                "files in place"
+            } else {
+                "unchanged files"
+            }
+            .to_owned(),
+        );
         return table::facts(&facts);
     }
     let top = |c: &Column| {
@@ -367,6 +378,11 @@ async fn verify(global: &Global, name: &str) -> Outcome {
         fetched
     })
     .await?;
+    if let Some(tree) = manifest.tree.clone().filter(|tree| tree.place.is_some()) {
+        let source =
+            bonfire_sources::tree::open(&link, &manifest.source, "".as_ref(), true).await?;
+        bonfire_client::dataset::tree::verify_in_place(&link, tree, source).await?;
+    }
     let (files, bytes) = match &manifest.tree {
         Some(tree) => (tree.files, tree.bytes),
         None => (manifest.files.len() as u64, files::total_bytes(&manifest)),

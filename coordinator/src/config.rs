@@ -33,6 +33,8 @@ pub struct CoordinatorConfig {
     pub data: PathBuf,
     /// The object store for blobs, such as `s3://bucket/fleet`. By default the one that the data directory had before, if any.
     pub store: Option<String>,
+    /// The folders, and the prefixes of buckets, below which datasets may stay in place.
+    pub in_place: Vec<String>,
     /// The address to listen on. Port 0 chooses a free one.
     pub listen: SocketAddr,
     /// Do not encrypt connections from other machines, although the token is then sent in plain text.
@@ -184,6 +186,10 @@ pub enum ConfigError {
     Notify,
     #[error("configuration: store: {0}")]
     Store(String),
+    #[error(
+        "configuration: in_place: expected absolute folders, or addresses such as s3://BUCKET/PREFIX without credentials"
+    )]
+    InPlace,
     #[error("configuration: pool {pool}: {problem}")]
     Pool { pool: String, problem: String },
     #[error("configuration: limits.{field} must be at least {least}, not {found}")]
@@ -201,6 +207,7 @@ struct ConfigFile {
     data: PathBuf,
     /// Empty if there is none.
     store: String,
+    in_place: Vec<String>,
     listen: SocketAddr,
     insecure: bool,
     encrypt: bool,
@@ -222,6 +229,7 @@ impl Default for ConfigFile {
         ConfigFile {
             data: PathBuf::from("bonfire-data"),
             store: String::new(),
+            in_place: Vec::new(),
             listen: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), PORT),
             insecure: false,
             encrypt: false,
@@ -245,6 +253,7 @@ impl CoordinatorConfig {
         CoordinatorConfig {
             data: data.into(),
             store: None,
+            in_place: Vec::new(),
             listen: file.listen,
             insecure: file.insecure,
             encrypt: file.encrypt,
@@ -335,7 +344,15 @@ impl CoordinatorConfig {
             return Err(ConfigError::Notify);
         }
         let store = (!file.store.is_empty()).then(|| parse_store_address(&file.store));
+        if file
+            .in_place
+            .iter()
+            .any(|place| !place.starts_with('/') && parse_store_address(place).is_err())
+        {
+            return Err(ConfigError::InPlace);
+        }
         Ok(CoordinatorConfig {
+            in_place: file.in_place,
             store: store.transpose().map_err(ConfigError::Store)?,
             certificate_names: names,
             notify: Notify {

@@ -7,6 +7,7 @@ mod download;
 mod file_sink;
 mod forward;
 mod pieces;
+pub mod ranges;
 mod retry;
 pub mod signed;
 mod silence;
@@ -61,6 +62,7 @@ pub struct HttpClient {
     token: Token,
     http: Client<Connector, Body>,
     store: Arc<SignedClient>,
+    addresses: Arc<ranges::Addresses>,
     /// A permit for each byte of the pieces that may be on their way to the store.
     piece_memory: Arc<tokio::sync::Semaphore>,
     /// How long a failed transfer is repeated at least, so that it waits for a new leader.
@@ -109,6 +111,7 @@ impl HttpClient {
             token: token.clone(),
             http,
             store: Arc::default(),
+            addresses: Arc::default(),
             piece_memory: Arc::new(tokio::sync::Semaphore::new(pieces::MEMORY_BYTES_MAX)),
             retry_time,
             on_progress: Arc::new(|_| {}),

@@ -89,7 +89,8 @@ class Exchange(BaseHTTPRequestHandler):
         for name, value in headers:
             if name.lower() not in ("connection", "transfer-encoding", "content-length"):
                 self.send_header(name, value)
-        self.send_header("content-length", str(len(body)))
+        announced = {name.lower(): value for name, value in headers}.get("content-length", "0")
+        self.send_header("content-length", announced if self.command == "HEAD" else str(len(body)))
         self.end_headers()
         self.wfile.write(body)
         if not self.is_signed:

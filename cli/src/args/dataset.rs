@@ -56,6 +56,9 @@ pub struct AddFiles {
     /// Store the files of a folder or bucket unchanged, for your own programs, instead of reading rows from them
     #[arg(long, conflicts_with_all = ["table", "query", "incremental", "unreadable_max", "types", "ReadingArgs"])]
     pub as_files: bool,
+    /// With --as-files: store no copy, and let workers read the files in their bucket or on their shared disk
+    #[arg(long, requires = "as_files")]
+    pub in_place: bool,
     /// Table to read from a database
     #[arg(long, conflicts_with = "query")]
     pub table: Option<String>,

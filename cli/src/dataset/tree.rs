@@ -26,9 +26,11 @@ pub async fn add(global: &Global, args: &AddFiles) -> Outcome {
     let mut signals = Signals::watch()?;
     let link = Link::open(global, IfMissing::Create);
     let link = signals.run_unless_stopped(link).await?;
-    let source = signals.run_unless_stopped(open(&link, &text, here)).await?;
+    let source = signals
+        .run_unless_stopped(open(&link, &text, here, args.in_place))
+        .await?;
     let before = newest_of_any_kind(&link, &name).await?;
-    let imported = tree::import(&link, &name, source).await?;
+    let imported = tree::import(&link, &name, source, args.in_place).await?;
     let after = imported.manifest.tree.clone().unwrap_or_default();
     let changes = match before.and_then(|before| before.tree) {
         // The files are imported, even if the previous version is damaged.
@@ -45,6 +47,9 @@ pub async fn add(global: &Global, args: &AddFiles) -> Outcome {
         if imported.read_files < after.files {
             let read = tree::size(imported.read_files, imported.read_bytes);
             out.push_str(&format!("; read: {read}"));
+        }
+        if args.in_place {
+            out.push_str("\nthe files stay in place and must not change; everybody who may read datasets can read them");
         }
         match changes.as_deref() {
             None => out,

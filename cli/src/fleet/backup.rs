@@ -45,6 +45,7 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
         gaps,
         is_unannounced,
         store_problem,
+        in_place,
     } = create_backup(&data, scratch.path(), file, show_slow_steps())
         .await
         .map_err(failed)?;
@@ -64,7 +65,14 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
     let rest = store.as_ref().map_or_else(String::new, |store| {
         format!("; datasets, checkpoints and logged files are not in it, they stay in {store}")
     });
-    let document = json!({ "file": file, "bytes": bytes, "store": store });
+    let document = json!({ "file": file, "bytes": bytes, "store": store, "in_place": in_place });
+    let places = in_place.iter().map(|source| {
+        format!(
+            "\nit lacks the files that are read in place from {}",
+            text::visible(source)
+        )
+    });
+    let rest = rest + &String::from_iter(places);
     let line = format!("{file} is written: {}{rest}", text::bytes(bytes));
     let hint = "keep the last whole backup; if only this one of several coordinators lacks something, make the backup on another";
     print_with_gaps(document, line, &gaps).map_err(|e| e.context(file).hint(hint))

@@ -57,6 +57,11 @@ pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> 
     let mut submission = submit::prepare(link, &file, own_class).await?;
     if let Some(program) = &mut submission.spec.program {
         program.data_files = data_files::upload(link, &file).await?;
+        for version in Vec::from_iter(program.file_sources().filter_map(|source| source.version()))
+        {
+            let manifest = bonfire_client::documents::manifest(&link.fleet, version).await?;
+            program.reads_in_place |= manifest.tree.is_some_and(|tree| tree.place.is_some());
+        }
     }
     Ok(submission)
 }

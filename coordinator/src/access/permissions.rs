@@ -67,6 +67,8 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::UploadBlobs, "PUT",        "/v1/blobs/*"),
     (Group::UploadBlobs, "POST",       "/v1/blobs/*/pieces"),
     (Group::Work,        "POST",       "/bonfire.v1.Worker/Session|Report|FindUnused|Lease"),
+    (Group::Connect,     "POST",       "/v1/ranges/places"),
+    (Group::Work,        "POST",       "/v1/ranges/addresses|read"),
     (Group::Work,        "POST",       "/v1/outputs"),
     (Group::Work,        "POST",       "/v1/outputs/terms"),
     (Group::Read,        "POST",       "/bonfire.v1.Control/Get|Read|Watch"),

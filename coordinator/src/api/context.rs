@@ -19,6 +19,7 @@ use crate::api::stacks::StackRequests;
 use crate::app::{App, AppError, Input, SINGLE_NODE};
 use crate::blobs::Blobs;
 use crate::blobs::janitor::Janitor;
+use crate::blobs::places::Places;
 use crate::config::Limits;
 use crate::config::store::StoreFault;
 use crate::duties::pools::PoolsHandle;
@@ -39,6 +40,7 @@ pub(crate) struct Context {
     pub(crate) tokens: Tokens,
     pub(crate) tracker: Tracker,
     pub(crate) blobs: Blobs,
+    pub(crate) places: Arc<Places>,
     pub(crate) janitor: Janitor,
     pub(crate) runs: Runs,
     pub(crate) pools: PoolsHandle,

@@ -1,5 +1,6 @@
 //! Writes a data directory into a single file, also while its coordinator runs.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -29,6 +30,8 @@ pub struct Created {
     pub is_unannounced: bool,
     /// Why nobody knows whether the store has all files. That is no gap: a backup needs no credentials.
     pub store_problem: Option<String>,
+    /// The sources of datasets in place. No backup has their files.
+    pub in_place: BTreeSet<String>,
 }
 
 /// Writes the backup, also if it lacks something: it may be all that is left of a fleet. Blocks on the disk.
@@ -78,6 +81,15 @@ pub async fn create_backup(
     }
     let added = gaps.add_files(&state, &missing, "");
     added.map_err(io::Error::other)?;
+    let library = state.cluster.library();
+    let versions = library
+        .datasets()
+        .values()
+        .flatten()
+        .filter_map(|version| library.version(*version));
+    let in_place = versions
+        .filter_map(|manifest| manifest.tree?.place.and(Some(manifest.source)))
+        .collect();
     drop(state); // closes the database
     step("waiting for the coordinator to tell the store which files to keep");
     let is_unannounced = !backup.finish(&copy, &references)?;
@@ -88,6 +100,7 @@ pub async fn create_backup(
         gaps,
         is_unannounced,
         store_problem,
+        in_place,
     })
 }
 

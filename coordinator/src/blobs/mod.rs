@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod janitor;
 pub(crate) mod missing;
 mod packed;
+pub(crate) mod places;
 pub(crate) mod references;
 mod reservations;
 pub(crate) mod store;

@@ -151,6 +151,10 @@ impl LeaderServices {
             replicas: Replicas::new(parts.clock.now().now.0),
             http: http::serving::client(),
             is_full: Arc::default(),
+            places: Arc::new(crate::blobs::places::Places::new(
+                &parts.config,
+                disk.data.path(),
+            )),
             app: parts.app,
             tokens: disk.tokens.clone(),
             tracker,

@@ -119,6 +119,7 @@ async fn every_route_has_a_row_and_follows_it() {
                     "/bonfire.v1.Control/Hello",
                     "/v1/blobs/",
                     "/v1/outputs",
+                    "/v1/ranges/",
                 ];
                 let is_needed = needed.iter().any(|start| path.starts_with(start));
                 assert_eq!(is_allowed, is_needed, "a worker: {method} {path}");

@@ -5,12 +5,16 @@
 //! stamps by which the next import sees that they are unchanged; workers do not need them.
 //!
 //! The digest of a version depends only on paths and bytes. The packs also depend on earlier imports, whose packs are used again.
+//! A version *in place* has only the index and its details.
 
 mod compare;
+mod fence;
 mod folder;
 mod import;
+mod in_place;
 mod index;
 mod journal;
+mod lines;
 mod listing;
 mod pack;
 mod packer;
@@ -25,8 +29,10 @@ use bonfire_spec::dataset::BlobRef;
 use serde::{Deserialize, Serialize};
 
 pub use self::compare::{Difference, Paths, compare};
+pub use self::fence::Fence;
 pub use self::folder::{Folder, OWN_FOLDER};
 pub use self::import::{Import, Imported};
+pub use self::in_place::{first_changed, read_in_place};
 pub use self::index::{File, Index};
 pub use self::pack::{Checksums, Pack, Span};
 pub use self::rows::Piece;
@@ -47,6 +53,9 @@ pub struct Listed {
 pub trait Source: Send + Sync {
     /// An absolute path, or an address without secrets.
     fn name(&self) -> String;
+
+    /// What the files have before their paths, without a last slash.
+    fn root(&self) -> String;
 
     /// How many files or ranges should be read at a time.
     fn threads(&self) -> usize;

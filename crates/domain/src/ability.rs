@@ -84,6 +84,11 @@ const KNOWN: &[Ability] = &[
         is_needed: Spec::has_settings_for_rust,
         lack: "run a command with build, train.virtual_shards or checkpoint.every: upgrade them",
     },
+    Ability {
+        name: "files-in-place",
+        is_needed: |spec| spec.program.as_ref().is_some_and(|one| one.reads_in_place),
+        lack: "read files in place (data.in_place): upgrade them",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 

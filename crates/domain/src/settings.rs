@@ -36,6 +36,9 @@ const KNOWN: &[Setting] = &[
     }),
     ("data.split.stratify", Spec::has_stratified_groups),
     ("data.files", |spec| spec.file_sources().next().is_some()),
+    ("data.in_place", |spec| {
+        spec.program.as_ref().is_some_and(|p| p.reads_in_place)
+    }),
     (GPU_IN_PERCENT, |spec| spec.resources.gpu_in_percent),
     ("resources.gpu_memory", |spec| {
         spec.resources.gpu_memory.is_some()

@@ -24,6 +24,11 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<BTreeMap<String,
         let version = find(&client.fleet, file, source).await?;
         versions.insert(source.folder.to_owned(), version);
     }
+    let is_in_place = file
+        .spec
+        .program
+        .as_ref()
+        .is_some_and(|program| program.reads_in_place);
     let name_of = |source: &FileSource<'_>| tree::name_of(source.text, file.folder());
     for source in &others {
         // Sources such as train/images and valid/images must not become versions of one dataset.
@@ -35,7 +40,14 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<BTreeMap<String,
             Some(name) => Some(bonfire_client::dataset::usable_name(client, name).await?),
             None => None,
         };
-        let imported = tree::import(client, source.text, file.folder(), name.as_deref()).await;
+        let imported = tree::import(
+            client,
+            source.text,
+            file.folder(),
+            name.as_deref(),
+            is_in_place,
+        )
+        .await;
         let (name, manifest) = imported.map_err(|error| error.context(source.key()))?;
         let version = format!("{name}@{}", manifest.version.hex());
         versions.insert(source.folder.to_owned(), version);

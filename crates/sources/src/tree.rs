@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bonfire_client::dataset::name::{dataset_name, derived_name};
 use bonfire_client::dataset::tree;
 use bonfire_client::{Client, Error};
-use bonfire_data::files::{Folder, Source};
+use bonfire_data::files::{Fence, Folder, Source};
 use bonfire_domain::dataset::DatasetManifest;
 
 use crate::remote::is_url;
@@ -32,8 +32,9 @@ pub async fn import(
     text: &str,
     base: &Path,
     name: Option<&str>,
+    is_in_place: bool,
 ) -> Result<(String, DatasetManifest), Error> {
-    let source = open(client, text, base).await?;
+    let source = open(client, text, base, is_in_place).await?;
     let name = match name {
         Some(name) => name.to_owned(),
         None => {
@@ -45,7 +46,7 @@ pub async fn import(
             bonfire_client::dataset::usable_name(client, name).await?
         }
     };
-    let imported = tree::import(client, &name, source).await?;
+    let imported = tree::import(client, &name, source, is_in_place).await?;
     Ok((name, imported.manifest))
 }
 
@@ -64,20 +65,35 @@ pub fn name_of(text: &str, base: &Path) -> Option<String> {
 }
 
 /// # Errors
-/// The source does not exist, is no bucket, or refuses access.
-pub async fn open(client: &Client, text: &str, base: &Path) -> Result<Arc<dyn Source>, Error> {
+/// The source does not exist, is no bucket, refuses access, or may not stay in place.
+pub async fn open(
+    client: &Client,
+    text: &str,
+    base: &Path,
+    is_in_place: bool,
+) -> Result<Arc<dyn Source>, Error> {
+    let fence = async |name: String| match is_in_place {
+        true => client
+            .fleet
+            .blobs()
+            .check_place(&name)
+            .await
+            .map(|listed| Some(Fence::new(listed))),
+        false => Ok(None),
+    };
     if !is_url(text) {
-        return Ok(Arc::new(Folder::new(&base.join(text))?));
+        let folder = Folder::new(&base.join(text))?;
+        let fence = fence(folder.name()).await?;
+        return Ok(Arc::new(folder.within(fence)));
     }
     #[cfg(feature = "clouds")]
     {
-        Ok(Arc::new(
-            bucket::Prefix::open(text, client.stop.clone()).await?,
-        ))
+        let prefix = bucket::Prefix::open(text, client.stop.clone()).await?;
+        fence(prefix.name()).await?;
+        Ok(Arc::new(prefix))
     }
     #[cfg(not(feature = "clouds"))]
     {
-        let _ = client;
         let error = Error::invalid("this bonfire was built without access to buckets");
         Err(error.hint("build it with the feature clouds"))
     }

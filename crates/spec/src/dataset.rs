@@ -64,6 +64,9 @@ pub struct FileTree {
     pub index: Vec<BlobRef>,
     /// For each part, what only imports and comparisons need.
     pub details: Vec<BlobRef>,
+    /// Set if the fleet has no copy of the files: the folder or the address below which they are read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -134,6 +134,15 @@ pub async fn open_with(address: &str, retry: RetryConfig) -> Result<Bucket, Buck
     Ok(Bucket { path, ..bucket })
 }
 
+/// What changes with the content of an object.
+pub fn version_of(object: &object_store::ObjectMeta) -> String {
+    // Lists have tags without quotes on Azure, and times with milliseconds, unlike the answers about a single object.
+    match &object.e_tag {
+        Some(tag) => tag.trim_matches('"').to_owned(),
+        None => object.last_modified.timestamp().to_string(),
+    }
+}
+
 /// Describes the error of a request in a few words.
 pub fn explain(error: &object_store::Error) -> BucketError {
     let first: &(dyn std::error::Error + 'static) = error;

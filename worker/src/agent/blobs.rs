@@ -3,6 +3,7 @@
 pub mod archive;
 pub mod cache;
 pub mod fetcher;
+pub mod in_place;
 pub mod pieces;
 pub mod publish;
 pub mod server;

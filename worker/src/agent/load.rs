@@ -303,6 +303,7 @@ fn read_manifest(json: &str) -> Result<PreparedManifest, AttemptEnd> {
 fn from_data_error(error: FetchError) -> AttemptEnd {
     match error {
         FetchError::Gone { .. } => damaged_dataset(error),
+        FetchError::InPlace(text) => failed(Failure::Unusable, text),
         error => failed(Failure::Io, error),
     }
 }

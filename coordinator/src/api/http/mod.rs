@@ -10,6 +10,7 @@ mod mlflow;
 mod monitoring;
 mod outputs;
 pub(crate) mod pages;
+mod ranges;
 mod retrainings;
 mod rollouts;
 mod runs;
@@ -54,6 +55,7 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .merge(mlflow::routes())
         .merge(outputs::routes())
         .merge(pages::routes())
+        .merge(ranges::routes())
         .merge(retrainings::routes())
         .merge(rollouts::routes())
         .merge(runs::routes())

@@ -40,6 +40,7 @@ pub async fn import(
     client: &Client,
     name: &str,
     source: Arc<dyn Source>,
+    is_in_place: bool,
 ) -> Result<Imported, Error> {
     if has_rows(client, name).await? {
         let text = format!("{name} is a dataset of rows, which these files would replace");
@@ -60,6 +61,7 @@ pub async fn import(
         let import = Import {
             source: &*source,
             store,
+            is_in_place,
             versions: &versions,
             journals: &earlier,
             journal: &journal,
@@ -167,6 +169,12 @@ async fn check_complete(
 /// # Errors
 /// The folder has files or too little space, the fleet lacks a blob, Ctrl-C.
 pub async fn export(client: &Client, tree: &FileTree, to: &Path) -> Result<(), Error> {
+    if let Some(place) = &tree.place {
+        return Err(
+            Error::invalid("the fleet has no copy of a dataset in place")
+                .hint(format!("copy the files from {}", text::visible(place))),
+        );
+    }
     let is_empty = to.read_dir().is_ok_and(|mut all| all.next().is_none());
     if to.exists() && !is_empty {
         let text = format!("{} exists", to.display());
@@ -219,6 +227,29 @@ pub async fn export(client: &Client, tree: &FileTree, to: &Path) -> Result<(), E
         false => std::fs::rename(&unfinished, &to),
     };
     moved.map_err(cannot_write(&to))
+}
+
+/// Checks that the files of a version in place are as they were.
+///
+/// # Errors
+/// A file has changed or is gone.
+pub async fn verify_in_place(
+    client: &Client,
+    tree: FileTree,
+    source: Arc<dyn Source>,
+) -> Result<(), Error> {
+    let root = source.root();
+    match FleetStore::run(client, move |store| {
+        files::first_changed(&tree, &*source, store)
+    })
+    .await?
+    {
+        Some(path) => Err(Error::failed(text::visible(&format!(
+            "{root}/{path} has changed or is gone"
+        )))
+        .hint("add the files again, as a new version")),
+        None => Ok(()),
+    }
 }
 
 /// Which files differ between two versions.

@@ -6,8 +6,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use super::stamps::Stamps;
-use super::{Listed, Source};
+use super::stamps::{self, Stamps};
+use super::{Fence, Listed, Source};
 use crate::error::DataError;
 use crate::source::counted;
 
@@ -22,10 +22,12 @@ pub struct Folder {
     /// The name of the file, if the source is a single one.
     only: Option<String>,
     stamps: Stamps,
+    /// Set if the files stay in place.
+    fence: Option<Fence>,
 }
 
 struct Walk<'a> {
-    stamps: &'a Stamps,
+    source: &'a Folder,
     add: &'a mut dyn FnMut(Listed) -> Result<(), DataError>,
     /// The devices and inodes of the folders above the current one.
     ancestors: Vec<(u64, u64)>,
@@ -46,6 +48,7 @@ impl Folder {
                 root,
                 only: None,
                 stamps,
+                fence: None,
             });
         }
         if !metadata.is_file() {
@@ -55,7 +58,45 @@ impl Folder {
         let only = Some(name_of(path)?.to_owned());
         let mut root = std::path::absolute(path).map_err(failed)?;
         root.pop();
-        Ok(Folder { root, only, stamps })
+        Ok(Folder {
+            root,
+            only,
+            stamps,
+            fence: None,
+        })
+    }
+
+    /// The source of a dataset in place, if there is a fence.
+    #[must_use]
+    pub fn within(self, fence: Option<Fence>) -> Folder {
+        Folder { fence, ..self }
+    }
+
+    fn stamp(&self, metadata: &Metadata) -> u64 {
+        match self.fence {
+            Some(_) => stamps::shared(metadata),
+            None => self.stamps.of(metadata),
+        }
+    }
+
+    fn listed(&self, path: String, metadata: &Metadata) -> Listed {
+        if self.fence.is_some() {
+            wait_for_next_tick(metadata);
+        }
+        Listed {
+            path,
+            bytes: metadata.len(),
+            stamp: self.stamp(metadata),
+        }
+    }
+
+    /// Refuses now what workers would refuse to read.
+    fn check_fence(&self, path: &Path) -> Result<(), DataError> {
+        let checked = self
+            .fence
+            .iter()
+            .try_for_each(|fence| fence.check(&path.canonicalize()?));
+        checked.map_err(|error| DataError::source(path, format!("cannot stay in place: {error}")))
     }
 }
 
@@ -65,6 +106,10 @@ impl Source for Folder {
             Some(name) => self.root.join(name).display().to_string(),
             None => self.root.display().to_string(),
         }
+    }
+
+    fn root(&self) -> String {
+        self.root.display().to_string()
     }
 
     /// Network file systems are slow for each file, but answer several requests at once.
@@ -77,11 +122,12 @@ impl Source for Folder {
         add: &mut dyn FnMut(Listed) -> Result<(), DataError>,
     ) -> Result<Vec<String>, DataError> {
         if let Some(name) = &self.only {
+            self.check_fence(&self.root.join(name))?;
             self.find(name)?.map(add).transpose()?;
             return Ok(Vec::new());
         }
         let mut walk = Walk {
-            stamps: &self.stamps,
+            source: self,
             add,
             ancestors: Vec::new(),
             special: (0, PathBuf::new()),
@@ -101,7 +147,7 @@ impl Source for Folder {
         match fs::metadata(&full) {
             Ok(metadata) => Ok(metadata
                 .is_file()
-                .then(|| listed(path.to_owned(), &metadata, &self.stamps))),
+                .then(|| self.listed(path.to_owned(), &metadata))),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(DataError::read(&full, error)),
         }
@@ -113,7 +159,7 @@ impl Source for Folder {
             let opened = fs::File::open(&path)?;
             wait_for_next_tick(&opened.metadata()?);
             opened.read_exact_at(buffer, offset)?;
-            Ok(self.stamps.of(&opened.metadata()?) == file.stamp)
+            Ok(self.stamp(&opened.metadata()?) == file.stamp)
         };
         read().or_else(|error| match error.kind() {
             ErrorKind::NotFound | ErrorKind::UnexpectedEof => Ok(false),
@@ -130,6 +176,7 @@ impl Walk<'_> {
             let problem = "a link to a folder that contains it: remove the link";
             return Err(DataError::source(folder, problem));
         }
+        self.source.check_fence(folder)?;
         self.ancestors.push(identity);
         for entry in fs::read_dir(folder).map_err(|e| DataError::read(folder, e))? {
             let path = entry.map_err(|e| DataError::read(folder, e))?.path();
@@ -145,7 +192,10 @@ impl Walk<'_> {
             };
             let name = name_of(&path)?;
             if metadata.is_file() {
-                (self.add)(listed([prefix, name].concat(), &metadata, self.stamps))?;
+                if self.source.fence.is_some() && path.is_symlink() {
+                    self.source.check_fence(&path)?;
+                }
+                (self.add)(self.source.listed([prefix, name].concat(), &metadata))?;
             } else if !metadata.is_dir() {
                 self.special.0 += 1;
                 if self.special.0 == 1 {
@@ -163,14 +213,6 @@ impl Walk<'_> {
 fn name_of(path: &Path) -> Result<&str, DataError> {
     let name = path.file_name().and_then(|name| name.to_str());
     name.ok_or_else(|| DataError::source(path, "the name is not UTF-8: rename it"))
-}
-
-fn listed(path: String, metadata: &Metadata, stamps: &Stamps) -> Listed {
-    Listed {
-        path,
-        bytes: metadata.len(),
-        stamp: stamps.of(metadata),
-    }
 }
 
 /// Waits if a file has just been changed. Otherwise it could change again after it is read, and keep its stamp.

@@ -10,9 +10,9 @@ use bonfire_spec::id::Digest;
 use super::journal::{FrameWriter, Known, read_journal};
 use super::listing::Listing;
 use super::packer::{Job, Packer, Step, Tally, Unsaved};
-use super::part::{Entries, Entry, encode, entries_of};
+use super::part::{Entries, Entry, Stored, encode, entries_of};
 use super::rows::RowProblems;
-use super::{Pack, Source, Store, stamp};
+use super::{Pack, Source, Store, in_place, stamp};
 use crate::Progress;
 use crate::error::DataError;
 use crate::source::counted;
@@ -24,7 +24,9 @@ const TAG: &[u8] = b"bonfire files 1\n";
 const BYTES_MAX: u64 = 4 << 40;
 /// Maximum number of small files that are read at the same time.
 const BATCH_FILES_MAX: usize = 1_024;
-/// A part of the index ends once its files have this many rows of tar files.
+/// Number of large files in place whose rows are found at the same time.
+const PASSES_AT_ONCE: u64 = 16;
+/// A part of the index ends once its files have this many rows of tar files, or pieces.
 const PART_SAMPLES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +54,8 @@ const LIMITS: Limits = Limits {
 pub struct Import<'a> {
     pub source: &'a dyn Source,
     pub store: &'a dyn Store,
+    /// Only the index is uploaded.
+    pub is_in_place: bool,
     /// Versions in the fleet, and journals of other imports. Files that have not changed since then are not read.
     pub versions: &'a [FileTree],
     pub journals: &'a [PathBuf],
@@ -88,7 +92,14 @@ impl Import<'_> {
         let mut report = |now| progress(now).then_some(()).ok_or(DataError::Cancelled);
         let mut on_listed = |done| report(Progress::Rows { done, total: None });
         let listing = Listing::of(self.source, self.scratch, limits.run_files, &mut on_listed)?;
-        if listing.bytes > BYTES_MAX {
+        if self.is_in_place && listing.files > in_place::FILES_MAX {
+            let problem = format!(
+                "more than {} files cannot stay in place: put them into tar files",
+                in_place::FILES_MAX
+            );
+            return Err(DataError::source(Path::new(&self.source.name()), problem));
+        }
+        if !self.is_in_place && listing.bytes > BYTES_MAX {
             let (tib, most) = (listing.bytes as f64 / (1_u64 << 40) as f64, BYTES_MAX >> 40);
             let problem = format!(
                 "{tib:.1} TiB, but a dataset can have {most}: import its folders one by one, and name them all in data.files"
@@ -162,6 +173,7 @@ impl Import<'_> {
             source: self.source,
             pool: &pool,
             limits,
+            is_in_place: self.is_in_place,
             jobs,
             progress,
             tally: Tally::default(),
@@ -183,6 +195,7 @@ impl Import<'_> {
         go_on: &mut dyn FnMut() -> Result<(), DataError>,
     ) -> Result<(DatasetManifest, RowProblems), DataError> {
         let (mut tree, mut problems) = (FileTree::default(), RowProblems::default());
+        tree.place = self.is_in_place.then(|| self.source.root());
         let mut blobs = BTreeSet::<BlobRef>::new();
         let mut version = blake3::Hasher::new();
         version.update(TAG);
@@ -194,10 +207,10 @@ impl Import<'_> {
             version.update(path).update(&entry.digest.0);
             (tree.files, tree.bytes) = (tree.files + 1, tree.bytes + entry.file.bytes);
             problems.add(&entry.file);
-            if part.last().is_none_or(|last| last.packs != entry.packs) {
+            if !self.is_in_place && part.last().is_none_or(|last| last.packs != entry.packs) {
                 blobs.extend(entry.packs.iter().map(|pack| pack.blob));
             }
-            samples += entry.file.samples.len();
+            samples += entry.file.samples.len() + entry.file.pieces.len();
             // The paths decide where parts end, so a new or deleted file changes only one part.
             let is_last = stamp(path).is_multiple_of(limits.part_files)
                 || part.len() as u64 >= 4 * limits.part_files
@@ -244,11 +257,31 @@ fn pack_all(
     let (mut steps, mut bytes) = (Vec::new(), 0);
     while let Some(file) = files.take_next()? {
         let mut earlier = known.take(&file.path)?;
-        let is_same = |old: &Entry| old.stamp == file.stamp && old.file.bytes == file.bytes;
+        let is_same = |old: &Entry| {
+            let is_of_kind = match packer.is_in_place {
+                true => old.digest == in_place::pack_of(packer.source, &file).blob.digest,
+                // An empty file has no pack that would show its kind.
+                false => old
+                    .packs
+                    .first()
+                    .map_or_else(|| old.digest == Digest::of(b""), |pack| !pack.is_in_place()),
+            };
+            old.stamp == file.stamp
+                && old.file.bytes == file.bytes
+                && is_of_kind
+                && !old.file.lacks_lines()
+        };
         steps.push(match earlier.iter().position(is_same) {
             Some(same) => Step::Keep(earlier.swap_remove(same)),
             None => {
-                bytes += file.bytes;
+                // Files in place are not held in memory. Their sizes only decide how often progress is shown.
+                bytes += match packer.is_in_place {
+                    true if Stored::needs_pass(&file.path) => {
+                        file.bytes.min(packer.limits.pack_bytes) / PASSES_AT_ONCE
+                    }
+                    true => 0,
+                    false => file.bytes,
+                };
                 Step::Read(file, earlier)
             }
         });

@@ -36,7 +36,7 @@ struct Record {
 pub struct File<'a> {
     pub path: &'a str,
     pub bytes: u64,
-    /// The row groups, if it is a Parquet file that can be read.
+    /// The row groups of Parquet, or the runs of JSON Lines. None if the file is damaged.
     pub pieces: &'a [Piece],
     samples: &'a [u32],
     /// Where it begins in its first pack.

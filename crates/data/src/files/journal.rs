@@ -126,7 +126,7 @@ impl<'a> Known<'a> {
 
     fn are_usable(&mut self, packs: &[Pack]) -> Result<bool, DataError> {
         for pack in packs {
-            if self.last_usable == Some(*pack) {
+            if self.last_usable == Some(*pack) || pack.is_in_place() {
                 continue;
             }
             let is_usable = match self.is_usable.get(pack) {

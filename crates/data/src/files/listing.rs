@@ -16,6 +16,7 @@ pub(super) struct Listing {
     source: PathBuf,
     /// Each is sorted.
     runs: Vec<PathBuf>,
+    pub files: u64,
     pub bytes: u64,
     pub notes: Vec<String>,
 }
@@ -69,6 +70,7 @@ impl Listing {
         Ok(Listing {
             source: name,
             runs,
+            files,
             bytes,
             notes,
         })

@@ -11,8 +11,8 @@ use rayon::prelude::*;
 
 use super::import::Limits;
 use super::part::{Entry, Stored};
-use super::rows::{is_parquet, is_tar, row_groups, samples};
-use super::{Listed, Pack, Source};
+use super::rows::{is_parquet, row_groups};
+use super::{Listed, Pack, Source, in_place};
 use crate::error::DataError;
 
 /// How often a file is read before the import gives up, if it changes each time.
@@ -51,6 +51,7 @@ pub(super) struct Packer<'a> {
     pub source: &'a dyn Source,
     pub pool: &'a ThreadPool,
     pub limits: Limits,
+    pub is_in_place: bool,
     pub jobs: SyncSender<Job>,
     /// Gets [`Tally::done_bytes`].
     pub progress: &'a mut dyn FnMut(u64) -> Result<(), DataError>,
@@ -70,6 +71,9 @@ pub(super) struct Unsaved {
 impl Packer<'_> {
     /// Adds the next files. The small ones are read at the same time.
     pub fn add(&mut self, steps: Vec<Step>) -> Result<(), DataError> {
+        if self.is_in_place {
+            return self.add_in_place(steps);
+        }
         let (source, limits) = (self.source, self.limits);
         let read = |step: &Step| match step {
             Step::Read(file, _) if file.bytes <= limits.small_bytes => read_small(source, file),
@@ -83,6 +87,28 @@ impl Packer<'_> {
                 (Step::Read(_, earlier), Some(content)) => self.add_small(content, earlier)?,
                 (Step::Read(file, earlier), None) => self.add_alone(file, earlier)?,
             }
+        }
+        (self.progress)(self.tally.done_bytes)
+    }
+
+    fn add_in_place(&mut self, steps: Vec<Step>) -> Result<(), DataError> {
+        let source = self.source;
+        let describe = |step| match step {
+            Step::Keep(entry) => Ok(Some((entry, 0))),
+            // In a bucket, an empty object that cannot be found is the mark of a folder.
+            Step::Read(file, _) if file.bytes == 0 && source.find(&file.path)?.is_none() => {
+                Ok(None)
+            }
+            Step::Read(file, _) => in_place::describe(source, &file).map(Some),
+        };
+        let described: Result<Vec<_>, DataError> = self
+            .pool
+            .install(|| steps.into_par_iter().map(describe).collect());
+        for (entry, read_bytes) in described?.into_iter().flatten() {
+            if read_bytes > 0 {
+                self.count_read(read_bytes);
+            }
+            self.push(entry)?;
         }
         (self.progress)(self.tally.done_bytes)
     }
@@ -155,9 +181,7 @@ impl Packer<'_> {
             packs: Vec::new(),
             is_unchanged: Ok(true),
         };
-        if is_tar(&file.path) {
-            stored.samples = samples(&mut large, file.bytes).unwrap_or_default();
-        }
+        stored.find_rows(&mut large);
         while large.advance(false) {}
         let entry = Entry {
             file: stored,
@@ -198,7 +222,9 @@ impl Packer<'_> {
             }
         }
         for run in entries.chunk_by(|a, b| a.packs == b.packs) {
-            if let [pack] = run[0].packs[..] {
+            if let [pack] = run[0].packs[..]
+                && !self.is_in_place
+            {
                 let bytes: u64 = run.iter().map(|entry| entry.file.bytes).sum();
                 *self.tally.used.entry(pack).or_default() += bytes;
             }
@@ -216,7 +242,7 @@ impl Packer<'_> {
 }
 
 impl Stored {
-    fn of(file: &Listed) -> Stored {
+    pub fn of(file: &Listed) -> Stored {
         Stored {
             path: file.path.clone(),
             bytes: file.bytes,
@@ -232,9 +258,8 @@ fn read_small(source: &dyn Source, file: &Listed) -> Result<Option<(Entry, Vec<u
         return Ok(None);
     }
     let mut stored = Stored::of(file);
-    if is_tar(&file.path) {
-        stored.samples = samples(&bytes[..], file.bytes).unwrap_or_default();
-    } else if is_parquet(&file.path) {
+    stored.find_rows(&bytes[..]);
+    if is_parquet(&file.path) {
         stored.pieces = row_groups(file.bytes, |at, buffer| {
             buffer.copy_from_slice(&bytes[at as usize..][..buffer.len()]);
             Ok(true)

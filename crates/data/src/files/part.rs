@@ -36,7 +36,7 @@ pub(super) struct Stored {
     pub bytes: u64,
     /// Where it begins in its first pack.
     pub offset: u64,
-    /// The row groups of a Parquet file.
+    /// The row groups of a Parquet file, or the runs of JSON Lines.
     pub pieces: Vec<Piece>,
     /// For a tar file: the distances between its [`super::File::row_offsets`], in blocks of 512 bytes. The first is from the start.
     pub samples: Vec<u32>,

@@ -1,4 +1,4 @@
-//! Finds the rows of tar and Parquet files, so that a reader can choose its share without reading the others.
+//! Finds the rows of tar, Parquet and JSONL files, so that a reader can choose its share without reading the others.
 
 use std::io::Read;
 use std::ops::RangeInclusive;
@@ -7,6 +7,7 @@ use std::path::Path;
 use parquet::file::metadata::{ParquetMetaDataReader, RowGroupMetaData};
 use serde::{Deserialize, Serialize};
 
+use super::lines;
 use super::part::Stored;
 use crate::error::DataError;
 use crate::source::{counted, run_decoder};
@@ -20,7 +21,7 @@ const FOOTER_BYTES_MAX: u64 = 256 << 20;
 const GROUP_ROWS_MAX: u64 = 200_000;
 const GROUP_BYTES_MAX: u64 = 256 << 20;
 
-/// A row group of a Parquet file.
+/// A row group of a Parquet file, or a run of JSON Lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
     pub rows: u64,
@@ -28,7 +29,28 @@ pub struct Piece {
     pub bytes: u64,
 }
 
-pub(super) fn is_tar(path: &str) -> bool {
+impl Stored {
+    /// Whether only a pass over all its bytes finds its rows.
+    pub fn needs_pass(path: &str) -> bool {
+        is_tar(path) || lines::has_lines(path)
+    }
+
+    /// Reads the content, if the file [needs a pass](Stored::needs_pass).
+    pub fn find_rows(&mut self, content: impl Read) {
+        if is_tar(&self.path) {
+            self.samples = samples(content, self.bytes).unwrap_or_default();
+        } else if lines::has_lines(&self.path) {
+            self.pieces = lines::pieces(&self.path, content);
+        }
+    }
+
+    /// Whether the file is damaged, or was imported by a release that did not count lines.
+    pub fn lacks_lines(&self) -> bool {
+        lines::has_lines(&self.path) && self.pieces.is_empty() && self.bytes > 0
+    }
+}
+
+fn is_tar(path: &str) -> bool {
     path.ends_with(".tar")
 }
 
@@ -127,6 +149,7 @@ fn piece_of(group: &RowGroupMetaData) -> Option<Piece> {
 pub(super) struct RowProblems {
     without_rows: (usize, String),
     huge_groups: (usize, String),
+    without_lines: (usize, String),
 }
 
 impl RowProblems {
@@ -139,12 +162,19 @@ impl RowProblems {
         };
         let path = &file.path;
         let is_huge = |group: &&Piece| group.rows > GROUP_ROWS_MAX || group.bytes > GROUP_BYTES_MAX;
-        if let Some(group) = file.pieces.iter().find(is_huge) {
+        if let Some(group) = file
+            .pieces
+            .iter()
+            .find(is_huge)
+            .filter(|_| is_parquet(path))
+        {
             let (rows, mib) = (group.rows, group.bytes.div_ceil(1 << 20));
             add(
                 &mut self.huge_groups,
                 format!("{path:?}: {rows} rows, {mib} MiB"),
             );
+        } else if file.lacks_lines() {
+            add(&mut self.without_lines, format!("{path:?}"));
         } else if (is_tar(path) || is_parquet(path)) && file.samples.len() + file.pieces.len() == 0
         {
             add(&mut self.without_rows, format!("{path:?}"));
@@ -164,6 +194,10 @@ impl RowProblems {
                 "huge row groups in {}, such as {first}. bonfire.Dataset downloads whole row groups, and hardly mixes their rows with others; for it, write row groups of a few MiB (row_group_size in pyarrow)",
                 counted(count, "Parquet file")
             ));
+        }
+        if let (count @ 1.., first) = self.without_lines {
+            let files = counted(count, "file");
+            warnings.push(format!("no JSON Lines are found in {files}, such as {first}: cut off, damaged, or with a line of over 256 MiB"));
         }
         warnings
     }

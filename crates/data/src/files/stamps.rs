@@ -56,6 +56,17 @@ impl Stamps {
     }
 }
 
+/// The stamp of a file in place. Machines may see other inodes for the same file of a shared disk.
+pub(super) fn shared(metadata: &Metadata) -> u64 {
+    let times = [
+        metadata.mtime(),
+        metadata.mtime_nsec(),
+        metadata.ctime(),
+        metadata.ctime_nsec(),
+    ];
+    stamp(times.map(i64::to_le_bytes).as_flattened())
+}
+
 /// The device in a line of `mountinfo`, as `stat` gives it, if it has one of the [`IMAGES`].
 fn image(mount: &str) -> Option<u64> {
     let kind = mount.split_once(" - ")?.1;

@@ -89,6 +89,7 @@ impl World {
         let import = Import {
             source,
             store: self,
+            is_in_place: false,
             versions: &Vec::from_iter(earlier.map(|earlier| tree(earlier).clone())),
             journals,
             journal: &self.journal(self.imports.fetch_add(1, Ordering::Relaxed)),
@@ -272,6 +273,10 @@ struct Changing<F>(Folder, F);
 impl<F: Fn(&Listed, u64) + Send + Sync> Source for Changing<F> {
     fn name(&self) -> String {
         self.0.name()
+    }
+
+    fn root(&self) -> String {
+        self.name()
     }
 
     fn threads(&self) -> usize {

@@ -78,6 +78,7 @@ fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
         new.streams = old.streams;
     }
     new.data_files.clone_from(&old.data_files);
+    new.reads_in_place = old.reads_in_place;
     if (&new.image, new.image_file) == (&old.image, old.image_file) {
         new.image_digest = old.image_digest.take();
     }

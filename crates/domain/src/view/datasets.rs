@@ -36,6 +36,9 @@ pub struct DatasetDocument {
 pub struct TreeDocument {
     pub files: u64,
     pub bytes: u64,
+    /// The fleet has no copy of the files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_place: bool,
 }
 
 /// A dataset in its newest or the given version.
@@ -76,6 +79,7 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
         tree: manifest.tree.map(|tree| TreeDocument {
             files: tree.files,
             bytes: tree.bytes,
+            in_place: tree.place.is_some(),
         }),
     })
 }

@@ -101,6 +101,13 @@ impl Source for Prefix {
         self.name.clone()
     }
 
+    fn root(&self) -> String {
+        let above = self.only.as_ref().and(self.name.rsplit_once('/'));
+        above
+            .map_or(self.name.as_str(), |(folder, _)| folder)
+            .to_owned()
+    }
+
     /// A request takes tens of milliseconds, however small its object is.
     fn threads(&self) -> usize {
         64
@@ -176,14 +183,9 @@ impl Source for Prefix {
 }
 
 fn listed(path: &str, object: &ObjectMeta) -> Listed {
-    // Lists have tags without quotes on Azure, and times with milliseconds, unlike the answers about a single object.
-    let fact = match &object.e_tag {
-        Some(tag) => tag.trim_matches('"').to_owned(),
-        None => object.last_modified.timestamp().to_string(),
-    };
     Listed {
         path: path.to_owned(),
         bytes: object.size,
-        stamp: stamp(fact.as_bytes()),
+        stamp: stamp(bucket::version_of(object).as_bytes()),
     }
 }

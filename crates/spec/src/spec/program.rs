@@ -79,6 +79,9 @@ pub struct Program {
     /// `data.stream`
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub streams: bool,
+    /// `data.in_place`. A submission also sets it if a registered dataset is in place.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reads_in_place: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<Build>,
     /// `checkpoint.every`, if the spec has it. Only the crates for Rust programs follow it.
@@ -117,6 +120,7 @@ impl Program {
         self.image_file = stored.image_file;
         self.image_digest.clone_from(&stored.image_digest);
         self.data_files.clone_from(&stored.data_files);
+        self.reads_in_place = stored.reads_in_place;
         if let (Some(build), Some(stored)) = (&mut self.build, &stored.build) {
             build.platform.clone_from(&stored.platform);
         }
@@ -130,7 +134,7 @@ impl Program {
 }
 
 /// Keys and groups that programs support.
-pub(super) const KEYS: [&str; 30] = [
+pub(super) const KEYS: [&str; 31] = [
     "kind",
     "version",
     "name",
@@ -148,6 +152,7 @@ pub(super) const KEYS: [&str; 30] = [
     "data.dataset",
     "data.files",
     "data.stream",
+    "data.in_place",
     "search",
     "train.epochs",
     "train.seed",

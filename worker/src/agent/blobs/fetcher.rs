@@ -38,6 +38,9 @@ pub enum FetchError {
     Disk { digest: Digest, source: io::Error },
     #[error("the files of a checkpoint: {0}")]
     Files(io::Error),
+    /// A file in place has changed, or cannot be read.
+    #[error("{0}")]
+    InPlace(String),
     #[error("{0}")]
     Call(ClientError),
     #[error("the worker is shutting down")]

@@ -18,11 +18,14 @@ use tokio::task::{JoinSet, spawn_blocking};
 use self::store::{Next, Store};
 use super::cache::Pin;
 use super::fetcher::{BlobFetcher, FetchError};
+use super::in_place::PlacedFile;
 
 /// Pieces are divided at the multiples of this size. A multiple of the size of a checksum's chunk.
 const BLOCK_BYTES: u64 = 1 << 20;
-/// Downloads at a time from an object store, where each one takes long to begin.
-const STORE_DOWNLOADS_MAX: u32 = 64;
+/// Downloads at a time from an object store, where each one takes long to begin. With pieces of 256 KiB and 30 ms, that allows 2 GB/s.
+const STORE_DOWNLOADS_MAX: u32 = 256;
+/// Reads at a time from a shared disk. Each takes a thread.
+const DISK_READS_MAX: u32 = 32;
 /// Downloads at a time from the coordinator, which has connections of all workers.
 const COORDINATOR_DOWNLOADS_MAX: u32 = 8;
 
@@ -35,10 +38,18 @@ pub struct Pieces {
     whole_pack: tokio::sync::Mutex<()>,
 }
 
+/// The packs of some datasets, by their numbers.
+pub trait Packs: Send + Sync {
+    fn pack(&self, number: usize) -> Pack;
+
+    /// `None` if the fleet stores the pack.
+    fn in_place(&self, number: usize) -> Option<PlacedFile>;
+}
+
 /// Reads for one attempt.
 pub struct PieceReader {
     pieces: Arc<Pieces>,
-    packs: Arc<[Pack]>,
+    packs: Arc<dyn Packs>,
     downloaded_bytes: AtomicU64,
     _pin: Arc<Mutex<Pin>>,
 }
@@ -68,7 +79,7 @@ impl Pieces {
 }
 
 impl PieceReader {
-    pub fn new(pieces: Arc<Pieces>, packs: Arc<[Pack]>) -> PieceReader {
+    pub fn new(pieces: Arc<Pieces>, packs: Arc<dyn Packs>) -> PieceReader {
         PieceReader {
             _pin: pieces.store.pin_newest(),
             pieces,
@@ -88,7 +99,8 @@ impl PieceReader {
     pub async fn read(self: &Arc<Self>, wanted: Vec<Wanted>) -> Result<Vec<u8>, FetchError> {
         let this = Arc::clone(self);
         let (mut bytes, blocks) = blocking(move || {
-            let range_of = |one: &Wanted| (this.packs[one.pack].blob.digest, one.range.clone());
+            let range_of =
+                |one: &Wanted| (this.packs.pack(one.pack).blob.digest, one.range.clone());
             let (bytes, missing) = this.pieces.store.read(wanted.iter().map(range_of));
             (bytes, this.blocks_of(&wanted, &missing))
         })
@@ -99,9 +111,7 @@ impl PieceReader {
             for ((pack, start, end), targets) in blocks.by_ref().take(free) {
                 let this = Arc::clone(self);
                 running.spawn(async move {
-                    let pack = this.packs[pack];
-                    let download = |range| this.download_data(pack, range);
-                    let block = this.load(pack.blob.digest, start..end, download).await?;
+                    let block = this.load_block(pack, start..end, true).await?;
                     Ok::<_, FetchError>((start, block, targets))
                 });
             }
@@ -116,6 +126,55 @@ impl PieceReader {
         }
     }
 
+    /// Downloads pieces that will soon be read, in the order in which they arrive. An error shows when the piece is read.
+    pub async fn read_ahead(
+        self: Arc<Self>,
+        mut requests: tokio::sync::mpsc::Receiver<Vec<Wanted>>,
+    ) {
+        let mut running = JoinSet::new();
+        while let Some(wanted) = requests.recv().await {
+            for (pack, start, end) in wanted
+                .into_iter()
+                .flat_map(|one| self.blocks_of(&[one], &[0]).into_keys())
+            {
+                if running.len() == STORE_DOWNLOADS_MAX as usize {
+                    running.join_next().await;
+                }
+                let this = Arc::clone(&self);
+                running
+                    .spawn(async move { this.load_block(pack, start..end, false).await.is_ok() });
+            }
+        }
+    }
+
+    async fn load_block(
+        &self,
+        number: usize,
+        range: Range<u64>,
+        needs_bytes: bool,
+    ) -> Result<Vec<u8>, FetchError> {
+        let (pack, file) = (self.packs.pack(number), &self.packs.in_place(number));
+        let download = |range: Range<u64>| async move {
+            let Some(file) = file else {
+                return self.download_data(pack, range).await;
+            };
+            let permits = if file.place.root.starts_with('/') {
+                STORE_DOWNLOADS_MAX / DISK_READS_MAX
+            } else {
+                1
+            };
+            let _permits = self.pieces.downloads.acquire_many(permits).await;
+            self.downloaded_bytes
+                .fetch_add(range.end - range.start, Ordering::Relaxed);
+            file.read(&self.pieces.fetcher, range).await
+        };
+        let source = file
+            .as_ref()
+            .map_or(pack.blob.digest, |file| file.place.index);
+        self.load([pack.blob.digest, source], range, needs_bytes, download)
+            .await
+    }
+
     /// The blocks that have the ranges with these numbers, by pack, start and end. Blocks consist of whole chunks.
     fn blocks_of(
         &self,
@@ -126,7 +185,7 @@ impl PieceReader {
         let (mut numbers, mut position) = (numbers.iter().peekable(), 0);
         for (number, Wanted { pack, range, piece }) in wanted.iter().enumerate() {
             if numbers.next_if_eq(&&number).is_some() {
-                let piece = span(self.packs[*pack], piece).checked_range();
+                let piece = span(self.packs.pack(*pack), piece).checked_range();
                 for block in range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES) {
                     let start = piece.start.max(block * BLOCK_BYTES);
                     let end = piece.end.min((block + 1) * BLOCK_BYTES);
@@ -144,10 +203,14 @@ impl PieceReader {
     }
 
     /// Gets a range of a blob. Only the parts that are neither stored nor on their way are downloaded.
+    ///
+    /// - `source`: the cached range is deleted with this blob.
+    /// - `needs_bytes`: otherwise the range only goes into the cache, and the result is empty.
     async fn load<F>(
         &self,
-        blob: Digest,
-        range: Range<u64>,
+        [blob, source]: [Digest; 2],
+        mut rest: Range<u64>,
+        needs_bytes: bool,
         download: impl Fn(Range<u64>) -> F,
     ) -> Result<Vec<u8>, FetchError>
     where
@@ -155,24 +218,28 @@ impl PieceReader {
     {
         let mut bytes = Vec::new();
         loop {
-            let rest = range.start + bytes.len() as u64..range.end;
             if rest.is_empty() {
                 return Ok(bytes);
             }
-            match self.pieces.store.next(blob, rest) {
+            match self.pieces.store.next(blob, rest.clone()) {
+                Next::Read(part) if !needs_bytes => rest.start = part.end,
                 Next::Read(part) => {
                     let store = Arc::clone(&self.pieces.store);
                     let read = move || store.read(std::iter::once((blob, part)));
                     let (part, missing) = blocking(read).await?;
                     if missing.is_empty() {
+                        rest.start += part.len() as u64;
                         bytes.extend_from_slice(&part);
                     }
                 }
                 Next::Wait(mut ended) => _ = ended.changed().await,
                 Next::Download(claim) => {
                     let part = download(claim.range.clone()).await?;
-                    bytes.extend_from_slice(&part);
-                    blocking(move || claim.store(&part)).await?;
+                    rest.start = claim.range.end;
+                    if needs_bytes {
+                        bytes.extend_from_slice(&part);
+                    }
+                    blocking(move || claim.store(source, &part)).await?;
                 }
             }
         }
@@ -182,7 +249,12 @@ impl PieceReader {
     async fn download_data(&self, pack: Pack, range: Range<u64>) -> Result<Bytes, FetchError> {
         let are_intact = move |bytes: &[u8]| Checksums::new(&pack, bytes.to_vec()).is_some();
         let download = |range| self.download(pack, range, are_intact);
-        let checksums = self.load(pack.blob.digest, pack.checksums_range(), download);
+        let checksums = self.load(
+            [pack.blob.digest; 2],
+            pack.checksums_range(),
+            true,
+            download,
+        );
         let (checksums, span) = (Checksums::new(&pack, checksums.await?), span(pack, &range));
         let is_intact = move |bytes: &[u8]| {
             checksums
@@ -207,7 +279,10 @@ impl PieceReader {
                 true => 1,
             };
             let _permits = pieces.downloads.acquire_many(permits).await;
-            coordinator.blobs.get_range(digest, range.clone()).await
+            coordinator
+                .blobs
+                .get_small_range(digest, range.clone())
+                .await
         });
         match fetched.await {
             Ok(bytes) if is_intact(&bytes) => return Ok(bytes),

@@ -1,12 +1,13 @@
 //! Provides the `data.files` of a program: as a folder, or with `data.stream` through the proxy.
 
 mod folder;
+mod in_place;
 mod seal;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use bonfire_data::files::Index;
+use bonfire_data::files::{Fence, Index};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetFile, DatasetManifest, FileTree};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
@@ -17,9 +18,10 @@ use self::folder::{FolderUse, FolderUsers};
 use super::{Loader, LoaderRequest, from_data_error};
 use crate::agent::blobs::cache::Cache;
 use crate::agent::blobs::fetcher::BlobFetcher;
+use crate::agent::blobs::in_place::{Place, refusal};
 use crate::agent::blobs::on_cache;
 use crate::agent::blobs::pieces::{PieceReader, Pieces};
-use crate::agent::proxy::files::{FileStream, Tree, Warn};
+use crate::agent::proxy::files::{FileStream, Source, Tree, Warn};
 use crate::protocol::ends::damaged_dataset;
 use crate::protocol::frames::LocalProgram;
 
@@ -42,7 +44,7 @@ struct Sources {
     /// The same for all specs that give their programs the same files.
     key: Digest,
     /// Each after its subfolder, which is empty if it has none.
-    trees: Vec<(String, FileTree)>,
+    trees: Vec<(String, FileTree, Option<Arc<Place>>)>,
     /// All that is stored for them.
     blobs: Vec<DatasetFile>,
 }
@@ -78,7 +80,7 @@ impl Loader {
             return Ok(Some(DataFiles::Folder { _use: used }));
         }
         let tree = self.tree(&sources).await?;
-        let reader = PieceReader::new(Arc::clone(&self.files.pieces), tree.packs());
+        let reader = PieceReader::new(Arc::clone(&self.files.pieces), tree.clone());
         let capacity = on_cache(&self.fetcher.cache, Cache::capacity).await?;
         let stream = Arc::new(FileStream::new(tree, reader, capacity, self.warner(order)));
         let address = self
@@ -101,9 +103,11 @@ impl Loader {
             };
             let version = source.version().ok_or_else(unusable)?;
             let (text, files) = self.dataset(version).await?;
-            let manifest = serde_json::from_str::<DatasetManifest>(&text).ok();
-            let tree = manifest.and_then(|manifest| manifest.tree);
-            trees.push((source.folder.to_owned(), tree.ok_or_else(unusable)?));
+            let manifest =
+                serde_json::from_str::<DatasetManifest>(&text).map_err(|_| unusable())?;
+            let tree = manifest.tree.ok_or_else(unusable)?;
+            let place = self.place(&manifest.source, &tree).await?;
+            trees.push((source.folder.to_owned(), tree, place));
             key.extend(source.folder.bytes().chain([b'/']).chain(version.0));
             blobs.extend(files);
         }
@@ -112,6 +116,22 @@ impl Loader {
             trees,
             blobs,
         })
+    }
+
+    /// The coordinator is asked for each attempt, because the operator may have withdrawn the place.
+    async fn place(&self, source: &str, tree: &FileTree) -> Result<Option<Arc<Place>>, AttemptEnd> {
+        let (Some(root), Some(index)) = (
+            tree.place.clone(),
+            tree.index.first().map(|blob| blob.digest),
+        ) else {
+            return Ok(None);
+        };
+        let listed = self
+            .fetcher
+            .call(|coordinator| async move { coordinator.blobs.check_place(source).await });
+        let listed = listed.await.map_err(refusal).map_err(from_data_error)?;
+        let fence = on_cache(&self.fetcher.cache, |_| Fence::new(listed)).await?;
+        Ok(Some(Arc::new(Place { root, fence, index })))
     }
 
     async fn tree(&self, sources: &Sources) -> Result<Arc<Tree>, AttemptEnd> {
@@ -132,10 +152,9 @@ impl Loader {
         Ok(tree)
     }
 
-    /// The index of each source, after its subfolder.
-    async fn indexes(&self, sources: &Sources) -> Result<Vec<(String, Index)>, AttemptEnd> {
+    async fn indexes(&self, sources: &Sources) -> Result<Vec<Source>, AttemptEnd> {
         let mut indexes = Vec::new();
-        for (folder, tree) in &sources.trees {
+        for (folder, tree, place) in &sources.trees {
             let parts = tree.index.iter().map(|&blob| DatasetFile { blob, rows: 0 });
             let (parts, mut pins) = (Vec::from_iter(parts), Vec::new());
             let parts = self.fetch_files(parts, &mut pins).await;
@@ -148,7 +167,12 @@ impl Loader {
                 }
                 Ok(index)
             };
-            indexes.push((folder.clone(), on_cache(&self.fetcher.cache, read).await??));
+            let index = on_cache(&self.fetcher.cache, read).await??;
+            indexes.push(Source {
+                folder: folder.clone(),
+                index,
+                place: place.clone(),
+            });
         }
         Ok(indexes)
     }

@@ -20,7 +20,7 @@ use super::Body;
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::pieces::{PieceReader, Wanted};
 
-pub use tree::Tree;
+pub use tree::{Source, Tree};
 
 /// Maximum number of ranges in a request.
 const RANGES_MAX: usize = 1 << 18;
@@ -33,6 +33,11 @@ const INDEX_PART_BYTES: usize = 1 << 20;
 /// has rows of two machines, which is no fault of the cache.
 const WASTE_FACTOR: u64 = 3;
 
+/// In a smaller cache, pieces that are downloaded ahead could push out the windows in which rows are shuffled.
+const AHEAD_CACHE_BYTES_MIN: u64 = 2 << 30;
+/// Maximum number of waiting requests to download ahead. Further ones are dropped.
+const AHEAD_REQUESTS_MAX: usize = 1_024;
+
 /// Shows a text with the sweep, once for each topic.
 pub type Warn = Box<dyn Fn(&str, String) + Send + Sync>;
 
@@ -40,6 +45,8 @@ pub type Warn = Box<dyn Fn(&str, String) + Send + Sync>;
 pub struct FileStream {
     tree: Arc<Tree>,
     reader: Arc<PieceReader>,
+    ahead: mpsc::Sender<Vec<Wanted>>,
+    _reading_ahead: AbortOnDropHandle<()>,
     cache_bytes: u64,
     read_bytes: AtomicU64,
     warn: Warn,
@@ -71,6 +78,7 @@ pub(super) async fn respond(
             "the trial with this address has ended".to_owned(),
         )),
         (Some(stream), Method::POST, "read") => stream.read(request.into_body()).await,
+        (Some(stream), Method::POST, "ahead") => stream.read_ahead(request.into_body()).await,
         (Some(stream), Method::GET, "index") => stream.index().await,
         (Some(stream), Method::GET, "pieces") => {
             stream.on_tree(|tree| whole(row_groups(tree))).await
@@ -87,9 +95,14 @@ pub(super) async fn respond(
 impl FileStream {
     /// - `cache_bytes`: what the cache of this worker may hold.
     pub fn new(tree: Arc<Tree>, reader: PieceReader, cache_bytes: u64, warn: Warn) -> FileStream {
+        let (reader, (ahead, requests)) = (Arc::new(reader), mpsc::channel(AHEAD_REQUESTS_MAX));
         FileStream {
             tree,
-            reader: Arc::new(reader),
+            ahead,
+            _reading_ahead: AbortOnDropHandle::new(tokio::spawn(
+                Arc::clone(&reader).read_ahead(requests),
+            )),
+            reader,
             cache_bytes,
             read_bytes: AtomicU64::new(0),
             warn,
@@ -156,7 +169,7 @@ impl FileStream {
         Ok(whole(offsets.collect()))
     }
 
-    async fn read(self: Arc<Self>, body: Incoming) -> Result<Response<Body>, Refusal> {
+    async fn ranges_in(&self, body: Incoming) -> Result<Ranges, Refusal> {
         let invalid = |text| (StatusCode::BAD_REQUEST, text);
         let body = Limited::new(body, RANGES_MAX * RANGE_BYTES).collect().await;
         let body = body.map_err(|_| {
@@ -164,7 +177,23 @@ impl FileStream {
                 "the request is incomplete or has more than {RANGES_MAX} ranges"
             ))
         })?;
-        let mut ranges = parse(&body.to_bytes(), self.tree.bytes()).map_err(invalid)?;
+        parse(&body.to_bytes(), self.tree.bytes()).map_err(invalid)
+    }
+
+    async fn read_ahead(&self, body: Incoming) -> Result<Response<Body>, Refusal> {
+        let mut wanted = Vec::new();
+        for (range, piece) in self.ranges_in(body).await?.into_iter().rev() {
+            self.tree.locate(range, &piece, &mut wanted);
+        }
+        if self.cache_bytes >= AHEAD_CACHE_BYTES_MIN {
+            // What is dropped is downloaded when it is read.
+            let _ = self.ahead.try_send(wanted);
+        }
+        Ok(whole(Bytes::new()))
+    }
+
+    async fn read(self: Arc<Self>, body: Incoming) -> Result<Response<Body>, Refusal> {
+        let mut ranges = self.ranges_in(body).await?;
         let lengths = ranges.iter().map(|(range, _)| range.end - range.start);
         let bytes = lengths.fold(0, u64::saturating_add);
         let first = self.read_part(&mut ranges).await?;
@@ -224,6 +253,7 @@ impl FileStream {
             FetchError::Gone { .. } => format!(
                 "data.files is damaged: {error}; add the dataset again (bonfire dataset add --as-files) and resume"
             ),
+            FetchError::InPlace(text) => text.clone(),
             _ => format!("cannot download data.files: {error}"),
         };
         if !self.has_told_error.swap(true, Ordering::Relaxed) {
@@ -233,7 +263,7 @@ impl FileStream {
     }
 }
 
-/// For each row group of a Parquet file: the number of the file, and its rows, offset and size.
+/// For each row group of Parquet, and each run of JSON Lines: the number of the file, and its rows, offset and size.
 fn row_groups(tree: &Tree) -> Bytes {
     let groups = tree.files().zip(0_u64..).flat_map(|((_, file), number)| {
         let pieces = file.pieces.iter();

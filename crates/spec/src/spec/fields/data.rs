@@ -366,4 +366,11 @@ pub(in super::super) const FIELDS: &[Field] = &[
         |s| s.program.as_ref()?.streams.then_some(Json::Bool(true)),
         accessors!(program?.streams).1,
     ),
+    Field::custom(
+        "data.in_place",
+        FieldType::Bool,
+        "with data.files: workers read the files in their bucket or on their shared disk; default: the fleet stores a copy",
+        |s| s.program.as_ref()?.reads_in_place.then_some(Json::Bool(true)),
+        accessors!(program?.reads_in_place).1,
+    ),
 ];

@@ -13,9 +13,8 @@ use crate::dataset::parse_version;
 use crate::id::Digest;
 
 const FILES: &str = "data.files";
-const STREAM: &str = "data.stream";
 /// The keys of `data` that only programs have.
-pub(in super::super) const DATA_KEYS: [&str; 2] = [FILES, STREAM];
+pub(in super::super) const DATA_KEYS: [&str; 3] = [FILES, "data.stream", "data.in_place"];
 const SOURCES_MAX: usize = 64;
 
 /// An entry of `data.files`.
@@ -85,9 +84,9 @@ pub(super) fn has_rows(root: &Node) -> bool {
 /// Reports invalid names and combinations.
 pub(super) fn check(root: &Node, program: &Program, sink: &mut Sink) {
     let Some(files) = root.find(FILES) else {
-        if root.find(STREAM).is_some() {
+        for key in DATA_KEYS.into_iter().filter(|key| root.find(key).is_some()) {
             let message = "only works with data.files; name the folder or dataset there";
-            sink.push(root.position_of(STREAM), STREAM, message);
+            sink.push(root.position_of(key), key, message);
         }
         return;
     };

@@ -291,8 +291,10 @@ impl Map {
 
 impl Claim {
     /// Stores the bytes of the range. If the disk fails or is full, they are downloaded again when they are needed again.
-    pub(super) fn store(mut self, bytes: &[u8]) {
-        self.place = self.store.append(self.blob, bytes).ok();
+    ///
+    /// - `source`: a stored blob of their dataset.
+    pub(super) fn store(mut self, source: Digest, bytes: &[u8]) {
+        self.place = self.store.append(source, bytes).ok();
     }
 }
 
@@ -341,7 +343,7 @@ mod tests {
     fn add(store: &Arc<Store>, range: Range<u64>) {
         let claim = claim(store, range);
         let bytes = content(claim.range.clone());
-        claim.store(&bytes);
+        claim.store(blob(), &bytes);
     }
 
     fn missing(store: &Store, ranges: &[Range<u64>]) -> Vec<usize> {

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use bonfire_data::files::{Index, Unpacker};
+use bonfire_data::files::Unpacker;
 use bonfire_domain::dataset::{BlobRef, DatasetFile};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Activity, StartOrder};
@@ -21,6 +21,7 @@ use crate::agent::blobs::cache::{Cache, Pin};
 use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::on_cache;
 use crate::agent::load::{Loader, from_data_error};
+use crate::agent::proxy::files::Source;
 
 /// What a file needs on the disk in addition to its bytes, at most: the rest of its last block.
 const FILE_BYTES: u64 = 4_096;
@@ -31,7 +32,7 @@ const PACKS_AT_A_TIME: usize = 8;
 pub(super) type FolderUsers = Mutex<BTreeMap<(Digest, u32), Weak<Unpacked>>>;
 
 /// The right to create and check the copies of some sources. Threads keep it, because they go on if the attempt ends.
-type Turn = Arc<OwnedMutexGuard<()>>;
+pub(super) type Turn = Arc<OwnedMutexGuard<()>>;
 
 /// Keeps a folder in the cache.
 pub struct FolderUse(Arc<Unpacked>);
@@ -76,7 +77,7 @@ impl Loader {
         let sizes = sources
             .trees
             .iter()
-            .map(|(_, tree)| tree.bytes + tree.files * FILE_BYTES);
+            .map(|(_, tree, _)| tree.bytes + tree.files * FILE_BYTES);
         let own = BlobRef {
             digest: Digest::of(&[&key.0[..], &number.to_le_bytes()].concat()),
             bytes: sizes.sum(),
@@ -130,7 +131,7 @@ impl Loader {
     }
 
     /// Works on an entry of the cache on another thread.
-    async fn in_turn<T: Send + 'static>(
+    pub(super) async fn in_turn<T: Send + 'static>(
         &self,
         turn: &Turn,
         entry: &Path,
@@ -152,8 +153,15 @@ impl Loader {
         keeps_packs: bool,
         turn: &Turn,
     ) -> Result<(), AttemptEnd> {
-        let indexes = self.indexes(sources).await?;
-        let packs = indexes.iter().flat_map(|(_, index)| index.packs());
+        let (in_place, indexes): (Vec<_>, Vec<_>) = self
+            .indexes(sources)
+            .await?
+            .into_iter()
+            .partition(|source| source.place.is_some());
+        for source in in_place {
+            self.copy_from_place(source, entry, turn).await?;
+        }
+        let packs = indexes.iter().flat_map(|source| source.index.packs());
         let packs: Vec<BlobRef> = packs.map(|pack| pack.blob).collect();
         let total = packs.iter().map(|pack| pack.bytes).sum();
         let stage = Arc::new(self.progress.begin(Activity::DownloadingData, total));
@@ -193,12 +201,12 @@ impl Loader {
 /// - `fetched`: a pin for each pack of the indexes, as soon as it is in the cache.
 fn unpack_all(
     cache: &Cache,
-    indexes: &[(String, Index)],
+    indexes: &[Source],
     into: &Path,
     mut fetched: impl Iterator<Item = Pin>,
     keeps_packs: bool,
 ) -> std::io::Result<()> {
-    for (folder, index) in indexes {
+    for Source { folder, index, .. } in indexes {
         let folder = into.join(folder);
         std::fs::create_dir_all(&folder)?;
         let unpacker = Unpacker::new(index, &folder).map_err(std::io::Error::other)?;

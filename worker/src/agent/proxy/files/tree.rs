@@ -8,12 +8,21 @@ use std::sync::Arc;
 
 use bonfire_data::files::{File, Index, Pack};
 
-use crate::agent::blobs::pieces::Wanted;
+use crate::agent::blobs::in_place::{Place, PlacedFile};
+use crate::agent::blobs::pieces::{Packs, Wanted};
+
+/// An entry of `data.files`.
+pub struct Source {
+    /// Its subfolder, which is empty if it has none. Within a [`Tree`], a subfolder ends with a slash.
+    pub folder: String,
+    pub index: Index,
+    pub place: Option<Arc<Place>>,
+}
 
 pub struct Tree {
-    /// Each after the beginning of its paths: nothing, or a folder and a slash.
-    sources: Vec<(String, Index)>,
-    packs: Arc<[Pack]>,
+    sources: Vec<Source>,
+    /// Each with the numbers of its first source and file.
+    packs: Vec<(Pack, usize, usize)>,
     /// In order. Each one ends where the next begins. Usually there is one for each pack.
     runs: Vec<Run>,
     bytes: u64,
@@ -26,24 +35,48 @@ struct Run {
     offset: u64,
 }
 
+impl Packs for Tree {
+    fn pack(&self, number: usize) -> Pack {
+        self.packs[number].0
+    }
+
+    fn in_place(&self, number: usize) -> Option<PlacedFile> {
+        let (pack, source, file) = self.packs[number];
+        let source = &self.sources[source];
+        Some(PlacedFile {
+            place: source.place.clone()?,
+            path: source.index.file(file).path.to_owned(),
+            pack,
+        })
+    }
+}
+
 impl Tree {
-    /// - `sources`: each after its subfolder, which is empty if it has none.
-    pub fn new(mut sources: Vec<(String, Index)>) -> Tree {
-        for (folder, _) in sources.iter_mut().filter(|(folder, _)| !folder.is_empty()) {
-            folder.push('/');
+    pub fn new(mut sources: Vec<Source>) -> Tree {
+        for source in sources
+            .iter_mut()
+            .filter(|source| !source.folder.is_empty())
+        {
+            source.folder.push('/');
         }
-        sources.sort_by(|a, b| a.0.cmp(&b.0));
-        let (mut packs, mut numbers) = (Vec::<Pack>::new(), HashMap::new());
+        sources.sort_by(|a, b| a.folder.cmp(&b.folder));
+        let (mut packs, mut numbers) = (Vec::<(Pack, usize, usize)>::new(), HashMap::new());
         let (mut runs, mut position) = (Vec::<Run>::new(), 0_u64);
-        for (_, index) in &sources {
-            for span in (0..index.len()).flat_map(|n| index.spans(n, 0..index.file(n).bytes)) {
+        for (source, Source { index, .. }) in sources.iter().enumerate() {
+            let spans_of = |file| {
+                index
+                    .spans(file, 0..u64::MAX)
+                    .into_iter()
+                    .map(move |span| (file, span))
+            };
+            for (file, span) in (0..index.len()).flat_map(spans_of) {
                 let goes_on = |run: &Run| {
-                    packs[run.pack] == span.pack
+                    packs[run.pack].0 == span.pack
                         && run.offset + position - run.position == span.offset
                 };
                 if !runs.last().is_some_and(goes_on) {
                     let pack = *numbers.entry(span.pack).or_insert_with(|| {
-                        packs.push(span.pack);
+                        packs.push((span.pack, source, file));
                         packs.len() - 1
                     });
                     runs.push(Run {
@@ -57,14 +90,10 @@ impl Tree {
         }
         Tree {
             sources,
-            packs: packs.into(),
+            packs,
             runs,
             bytes: position,
         }
-    }
-
-    pub fn packs(&self) -> Arc<[Pack]> {
-        Arc::clone(&self.packs)
     }
 
     /// The size of all files.
@@ -75,11 +104,13 @@ impl Tree {
     /// The files in order, each after the beginning of its path.
     pub(super) fn files(&self) -> impl Iterator<Item = (&str, File<'_>)> {
         let sources = self.sources.iter();
-        sources.flat_map(|(folder, index)| index.files().map(move |file| (folder.as_str(), file)))
+        sources.flat_map(|Source { folder, index, .. }| {
+            index.files().map(move |file| (folder.as_str(), file))
+        })
     }
 
     pub(super) fn file(&self, mut number: usize) -> Option<File<'_>> {
-        for (_, index) in &self.sources {
+        for Source { index, .. } in &self.sources {
             match number.checked_sub(index.len()) {
                 Some(rest) => number = rest,
                 None => return Some(index.file(number)),

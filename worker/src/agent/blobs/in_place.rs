@@ -1,0 +1,73 @@
+//! Reads the files of a dataset in place, and checks with each range that the file is still the one that was added.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bonfire_data::files::{Fence, Pack, read_in_place, stamp};
+use bonfire_domain::Digest;
+use bytes::Bytes;
+
+use super::fetcher::{BlobFetcher, FetchError};
+
+pub struct Place {
+    /// A folder or an address.
+    pub root: String,
+    pub fence: Fence,
+    /// A blob of the index. Cached ranges are deleted with that blob.
+    pub index: Digest,
+}
+
+#[derive(Clone)]
+pub struct PlacedFile {
+    pub place: Arc<Place>,
+    pub path: String,
+    pub pack: Pack,
+}
+
+impl PlacedFile {
+    /// Waits while the bucket is away.
+    ///
+    /// # Errors
+    /// [`FetchError::InPlace`]
+    pub async fn read(
+        &self,
+        fetcher: &BlobFetcher,
+        range: Range<u64>,
+    ) -> Result<Bytes, FetchError> {
+        let (address, pack) = (&format!("{}/{}", self.place.root, self.path), self.pack);
+        let found = if address.starts_with('/') {
+            let (place, path) = (Arc::clone(&self.place), address.clone());
+            let read = tokio::task::spawn_blocking(move || {
+                read_in_place(&place.fence, &path, pack, range)
+            });
+            let read = read.await.map_err(|_| FetchError::ShuttingDown)?;
+            read.map_err(|error| {
+                FetchError::InPlace(format!("this worker cannot read {address}: {error}"))
+            })?
+            .map(Bytes::from)
+        } else {
+            let range = &range;
+            let read = fetcher.call(|coordinator| async move {
+                coordinator.blobs.get_in_place(address, range.clone()).await
+            });
+            let (bytes, version) = read.await.map_err(refusal)?;
+            let is_same =
+                Pack::in_place(address, pack.data_bytes, stamp(version.as_bytes())) == pack;
+            (is_same && bytes.len() as u64 == range.end - range.start).then_some(bytes)
+        };
+        let text = || {
+            format!(
+                "{address} has changed since it was added in place: add the files again, and start a new sweep with that version"
+            )
+        };
+        found.ok_or_else(|| FetchError::InPlace(text()))
+    }
+}
+
+/// What the coordinator refuses is a fault of the dataset, and not of this worker.
+pub fn refusal(error: FetchError) -> FetchError {
+    match error {
+        FetchError::Call(error) => FetchError::InPlace(error.to_string()),
+        other => other,
+    }
+}

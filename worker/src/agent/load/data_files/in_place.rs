@@ -1,0 +1,94 @@
+//! Copies a dataset in place into the folder of a program that does not stream. The program cannot change the originals through that folder.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use bonfire_data::files::Unpacker;
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::order::Activity;
+use tokio::task::JoinSet;
+
+use super::folder::Turn;
+use super::seal;
+use crate::agent::blobs::fetcher::FetchError;
+use crate::agent::blobs::in_place::PlacedFile;
+use crate::agent::load::{Loader, from_data_error};
+use crate::agent::proxy::files::Source;
+
+const RANGE_BYTES: u64 = 4 << 20;
+const RANGES_AT_ONCE: usize = 32;
+
+impl Loader {
+    pub(super) async fn copy_from_place(
+        &self,
+        Source {
+            folder,
+            index,
+            place,
+        }: Source,
+        entry: &Path,
+        turn: &Turn,
+    ) -> Result<(), AttemptEnd> {
+        let Some(place) = place else { return Ok(()) };
+        let folder = seal::files_in(entry).join(folder);
+        let made = self.in_turn(turn, &folder, |_, folder| {
+            fs::create_dir_all(folder)?;
+            // This makes the subfolders and the empty files.
+            Unpacker::new(&index, folder).map_err(io::Error::other)?;
+            Ok(index)
+        });
+        let index = made.await?;
+        let stage = Arc::new(self.progress.begin(
+            Activity::DownloadingData,
+            index.files().map(|file| file.bytes).sum(),
+        ));
+        let mut ranges = Vec::new();
+        for (number, file) in index.files().enumerate() {
+            ranges.extend((0..file.bytes.div_ceil(RANGE_BYTES)).map(|nth| {
+                (
+                    number,
+                    nth * RANGE_BYTES..file.bytes.min((nth + 1) * RANGE_BYTES),
+                )
+            }));
+        }
+        let (mut ranges, mut running) = (ranges.into_iter(), JoinSet::new());
+        loop {
+            for (number, range) in ranges.by_ref().take(RANGES_AT_ONCE - running.len()) {
+                let (path, pack) = (
+                    index.file(number).path.to_owned(),
+                    index.spans(number, range.clone())[0].pack,
+                );
+                let (file, fetcher) = (
+                    PlacedFile {
+                        place: Arc::clone(&place),
+                        path,
+                        pack,
+                    },
+                    self.fetcher.clone(),
+                );
+                running.spawn(async move {
+                    Ok((range.start, file.read(&fetcher, range).await?, file.path))
+                });
+            }
+            let Some(read) = running.join_next().await else {
+                return Ok(());
+            };
+            let (offset, bytes, path) = read
+                .unwrap_or(Err(FetchError::ShuttingDown))
+                .map_err(from_data_error)?;
+            stage.counter()(bytes.len() as u64);
+            self.in_turn(turn, &folder.join(path), move |_, path| {
+                File::options()
+                    .write(true)
+                    .create(true)
+                    .truncate(false)
+                    .open(path)?
+                    .write_all_at(&bytes, offset)
+            })
+            .await?;
+        }
+    }
+}
