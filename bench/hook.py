@@ -32,7 +32,9 @@ with tempfile.TemporaryDirectory() as folder:
     spec = {"kind": "sweep", "version": 1, "name": "hook", "checkpoint": {"files": "last.pt"}}
     Path(folder, "train.py").write_text(PROGRAM)
     Path(folder, "tune.yaml").write_text(json.dumps({**spec, "command": [sys.executable, "train.py", str(result)]}))
-    subprocess.run([os.environ["BONFIRE_BIN"], "run", "tune.yaml", "--quiet"], cwd=folder, check=True, stdout=sys.stderr)
+    subprocess.run(
+        [os.environ["BONFIRE_BIN"], "run", "tune.yaml", "--quiet"], cwd=folder, check=True, stdout=sys.stderr
+    )
     blocks = json.loads(result.read_text())
 ratio = statistics.median(hooked / plain for hooked, plain in zip(blocks[::2], blocks[1::2], strict=True))
 print(json.dumps({"name": "C3 a step of 5 ms with the hook, over one without", "ratio": ratio, "load": load}))

@@ -30,11 +30,14 @@ if [ "${1:-}" = function ]; then
 fi
 
 if [ "${1:-}" = reader ]; then
-  # Further arguments are those of bench/peers/readers.py.
+  # Further arguments are those of bench/peers/readers.py, or `latency` for that part alone.
   use_binary
   torch="$(scripts/pytorch.sh)"
   peers="$(bench/peers/install.sh reader)"
-  PYTHONPATH="python:$peers" exec "$torch/bin/python" bench/peers/readers.py "${@:2}"
+  weed="$(bench/peers/install.sh weed)"
+  [ "${2:-}" = latency ] || PYTHONPATH="python:$peers" "$torch/bin/python" bench/peers/readers.py "${@:2}"
+  [ "${2:-latency}" != latency ] || PATH="$PATH:${weed%/*}" PYTHONPATH=tests scripts/python.sh bench/latency.py "$torch/bin/python"
+  exit
 fi
 
 if [ "${1:-}" = hook ]; then

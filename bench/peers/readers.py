@@ -34,12 +34,13 @@ os.environ.update(GLOO_SOCKET_IFNAME="lo", no_proxy="127.0.0.1")
 import bonfire
 import bonfire._reader._loader
 import litdata
+import numpy
 import pyarrow.parquet
 import streaming
 import torch
 import webdataset
 
-CLASSES, SHARDS, MACHINES, BATCH = 1000, 32, 4, 64
+CLASSES, SHARDS, MACHINES, BATCH, WINDOW = 1000, 32, 4, 64, 2048
 Batches = Iterable[list[bytes]]
 
 
@@ -93,6 +94,27 @@ def write_litdata(rows: Rows, folder: Path) -> None:
         cache.merge()
 
 
+def write_tokens(rows: Rows, folder: Path) -> None:
+    for number, shard in enumerate(rows.shards()):
+        (folder / f"{number:02}.bin").write_bytes(b"".join(shard))
+
+
+def write_litdata_tokens(rows: Rows, folder: Path) -> None:
+    tokens = rows.length // SHARDS * WINDOW
+    cache = litdata.streaming.Cache(str(folder), chunk_size=tokens, item_loader=litdata.TokensLoader())
+    with redirect_stdout(io.StringIO()):
+        for number, shard in enumerate(rows.shards()):
+            cache[number] = numpy.frombuffer(b"".join(shard), "uint16")
+        cache.done()
+        cache.merge()
+
+
+def token_bytes(rows: list[Any]) -> list[bytes]:
+    """Both readers pay for a batch of int64, which a model needs."""
+    batch = numpy.array([row["tokens"] if isinstance(row, dict) else row for row in rows], "int64")
+    return [row.tobytes() for row in batch.astype("uint16")]
+
+
 def contents(rows: list[dict[str, bytes]]) -> list[bytes]:
     return [row["bytes"] for row in rows]
 
@@ -108,6 +130,12 @@ def read_bonfire(url: str, _: str) -> Batches:
     yield from bonfire.DataLoader(bonfire.Dataset("*"), BATCH, shuffle=True, collate_fn=contents)
 
 
+def read_bonfire_tokens(url: str, _: str) -> Batches:
+    os.environ["BONFIRE_FILES"] = url
+    rows = bonfire.Dataset("*", window=WINDOW, dtype="uint16")
+    yield from bonfire.DataLoader(rows, BATCH, shuffle=True, collate_fn=token_bytes)
+
+
 def read_streaming(url: str, cache: str) -> Batches:
     download = streaming.base.storage.download
     methods = {"_client_identifier": staticmethod(lambda: "http"), "_download_file_impl": staticmethod(fetch)}
@@ -118,7 +146,7 @@ def read_streaming(url: str, cache: str) -> Batches:
     yield from torch.utils.data.DataLoader(rows, BATCH, collate_fn=contents)
 
 
-def read_litdata(url: str, cache: str) -> Batches:
+def read_litdata(url: str, cache: str, has_tokens: bool = False) -> Batches:
     async def fetch_and_tell(downloader: Any, remote: str, local: str) -> None:
         fetch(remote, local)
         downloader._notify_published(local)
@@ -126,8 +154,11 @@ def read_litdata(url: str, cache: str) -> Batches:
     download = litdata.streaming.downloader
     methods = {"download_file": staticmethod(fetch), "adownload_file": fetch_and_tell}
     download.register_downloader("http://", type("Http", (download.Downloader,), methods))
-    rows = litdata.StreamingDataset(litdata.streaming.resolver.Dir(path=cache, url=url), shuffle=True)
-    yield from litdata.StreamingDataLoader(rows, batch_size=BATCH, collate_fn=contents)
+    items = litdata.TokensLoader(WINDOW) if has_tokens else None
+    rows = litdata.StreamingDataset(
+        litdata.streaming.resolver.Dir(path=cache, url=url), item_loader=items, shuffle=True
+    )
+    yield from litdata.StreamingDataLoader(rows, batch_size=BATCH, collate_fn=token_bytes if has_tokens else contents)
 
 
 def read_webdataset(url: str, _: str) -> Batches:
@@ -136,13 +167,15 @@ def read_webdataset(url: str, _: str) -> Batches:
     yield from torch.utils.data.DataLoader(rows.shuffle(1000, seed=1), BATCH, collate_fn=contents)
 
 
-READERS = {
+READERS: dict[str, tuple[Callable[[Rows, Path], None], Callable[[str, str], Batches]]] = {
     "bonfire-tar": (write_tar, read_bonfire),
     "bonfire-parquet": (write_parquet, read_bonfire),
     "bonfire-files": (write_files, read_bonfire),
     "streaming": (write_streaming, read_streaming),
     "litdata": (write_litdata, read_litdata),
     "webdataset": (write_tar, read_webdataset),
+    "bonfire-tokens": (write_tokens, read_bonfire_tokens),
+    "litdata-tokens": (write_litdata_tokens, partial(read_litdata, has_tokens=True)),
 }
 
 
@@ -262,10 +295,11 @@ def main() -> None:
     parser.add_argument("--readers", nargs="+", choices=READERS, default=list(READERS))
     parser.add_argument("--scale", type=float, default=1, help="multiplies the number of rows; 0.1 is a quick check")
     arguments = parser.parse_args()
-    for in_shard, size in [(500, 10_000), (3_000, 200)]:
+    for in_shard, size in [(500, 10_000), (3_000, 200), (1_500, 2 * WINDOW)]:
         rows = Rows(SHARDS * round(in_shard * arguments.scale), size)
         for name in arguments.readers:
-            print(json.dumps(measure(name, rows)), flush=True)
+            if name.endswith("tokens") == (size == 2 * WINDOW):
+                print(json.dumps(measure(name, rows)), flush=True)
 
 
 if __name__ == "__main__":

@@ -1,17 +1,24 @@
-"""Cuts Python's language reference into files of 100 words, in texts/train and texts/valid."""
+"""Tokenizes Python's language reference into tokens/train.npy and tokens/valid.npy."""
 
 import argparse
 from pathlib import Path
 from pydoc_data.topics import topics
 
+import numpy
+from transformers import AutoTokenizer
+
+VALID = 24 * 64
+
 parser = argparse.ArgumentParser()
-default = Path(__file__).with_name("texts")
+default = Path(__file__).with_name("tokens")
 parser.add_argument("folder", type=Path, nargs="?", default=default)
-parser.add_argument("--train", type=int, default=60, help="number of texts")
+parser.add_argument("--model", default="distilbert/distilgpt2")
+parser.add_argument("--train", type=int, default=60 * 64, help="number of tokens")
 args = parser.parse_args()
 
-words = " ".join(topics.values()).split()
-for number in range(min(24 + args.train, len(words) // 100)):
-    path = args.folder / ("valid" if number < 24 else "train") / f"{number:03}.txt"
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(" ".join(words[100 * number : 100 * (number + 1)]), "utf-8")
+text = " ".join(" ".join(topics.values()).split()[: VALID + args.train])
+tokenizer = AutoTokenizer.from_pretrained(args.model)
+tokens = numpy.array(tokenizer(text, verbose=False).input_ids, "uint32")
+args.folder.mkdir(parents=True, exist_ok=True)
+numpy.save(args.folder / "valid.npy", tokens[:VALID])
+numpy.save(args.folder / "train.npy", tokens[VALID : VALID + args.train])

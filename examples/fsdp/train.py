@@ -1,4 +1,4 @@
-"""Fine-tunes GPT-2 on the texts of make_texts.py, with the model split over all processes (FSDP2).
+"""Fine-tunes GPT-2 on the tokens of make_tokens.py, with the model split over all processes (FSDP2).
 
 No process ever holds the whole model. The result does not depend on the number of processes, apart
 from rounding, so the training can continue on more or fewer. export.py converts its checkpoints.
@@ -24,8 +24,8 @@ parser = argparse.ArgumentParser()
 parser.add_argument("--model", default="distilbert/distilgpt2")
 parser.add_argument("--lr", type=float, default=1e-4)
 parser.add_argument("--epochs", type=int, default=4)
-parser.add_argument("--batch", type=int, default=6, help="texts of all processes")
-parser.add_argument("--length", type=int, default=64, help="tokens of each text")
+parser.add_argument("--batch", type=int, default=6, help="windows of all processes")
+parser.add_argument("--length", type=int, default=64, help="tokens of each window")
 args = parser.parse_args()
 
 device = torch.device("cpu")
@@ -40,17 +40,12 @@ if args.batch % size:
 tokenizer = AutoTokenizer.from_pretrained(args.model)
 
 
-def tokenize(row: dict[str, Any]) -> torch.Tensor:
-    tokens = tokenizer(row["bytes"].decode(), truncation=True, max_length=args.length)
-    return torch.tensor(tokens.input_ids)
-
-
 def loader_of(pattern: str, shuffle: bool) -> bonfire.DataLoader:
-    texts = bonfire.Dataset(pattern, tokenize, local="texts")
-    return bonfire.DataLoader(texts, args.batch // size, shuffle, drop_last=True)
+    windows = bonfire.Dataset(pattern, window=args.length, local="tokens")
+    return bonfire.DataLoader(windows, args.batch // size, shuffle, drop_last=True)
 
 
-train, valid = loader_of("train/*", shuffle=True), loader_of("valid/*", shuffle=False)
+train, valid = loader_of("train*", shuffle=True), loader_of("valid*", shuffle=False)
 
 # Dropout would differ with the number of processes.
 config = GPT2Config.from_pretrained(
@@ -81,9 +76,9 @@ def state_of_training() -> dict[str, Any]:
     return {"model": weights, "optimizer": moments, "loader": train.state_dict()}
 
 
-def loss_of(batch: torch.Tensor) -> torch.Tensor:
-    batch = batch.to(device)
-    return model(batch, labels=batch).loss
+def loss_of(batch: dict[str, torch.Tensor]) -> torch.Tensor:
+    tokens = batch["tokens"].to(device)
+    return model(tokens, labels=tokens).loss
 
 
 if bonfire.resume:

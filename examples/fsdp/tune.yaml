@@ -1,10 +1,10 @@
-# Needs torch and transformers on the workers, which load the model from huggingface.co. Run make_texts.py first.
+# Needs torch and transformers on the workers, which load the model from huggingface.co. Run make_tokens.py first.
 kind: sweep
 version: 1
 name: language-model
 command: [python3, train.py, "--lr={lr}", "--epochs={epochs}"]
 files: [train.py]
-data: { files: texts, stream: true }
+data: { files: tokens, stream: true }
 resources: { workers: { min: 2, max: 3 } } # with GPUs, add gpu: 1
 workdir: shared
 train: { epochs: 4 }

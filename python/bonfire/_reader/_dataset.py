@@ -9,15 +9,17 @@ import weakref
 from array import array
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import bonfire
 
 from .._runtime._names import keep_pickled_names
 from ._files import Files, Folder, Streamed
-from ._rows import FileRows, ParquetRows, Rows, TarRows
+from ._formats import Format
+from ._joined import JoinedRows
+from ._lines import CompressedRows
+from ._rows import DecodedRows, Rows
 
-_COMPRESSED = (".tar.gz", ".tgz", ".tar.zst", ".tar.xz", ".tar.bz2")
 # A few jumps are a look at some rows, or the padding of a last batch.
 _JUMPS_MIN = 100
 _labelled: weakref.WeakSet[Dataset] = weakref.WeakSet()
@@ -30,37 +32,53 @@ class Batch(list[int]):
 class Dataset:
     """The rows of some files. In a trial, the files are those of `data.files`.
 
-    A row is a dictionary: the columns of a Parquet file, the members of a tar file that share a
-    name, or `path`, `bytes` and `label` of any other file.
+    By default, a row is a dictionary: the columns of a Parquet file, the members of a tar file that
+    share a name, or `path`, `bytes` and `label` of any other file.
 
     Args:
-        pattern: Which files; `*` stands for any text, also with `/`.
+        pattern: Which files; `*` stands for any text, also with `/`. A list joins several patterns or datasets.
         transform: Gets each row, and returns what stands for it.
         local: The folder with the files if the script is started by hand.
         classes: The names of the folders whose numbers are the labels; by default all, sorted.
+        labels: Which folder is the class: "top" is the one at the first `*`, as in ImageFolder; by default "parent".
+        rows: "jsonl" for the parsed lines, "npy" for each `array` along the first axis, or "files".
+        window: Each row has this number of `tokens`, as int64.
+        dtype: The type of the tokens in files without a header, such as "uint16".
+        columns: The columns of Parquet files that are downloaded and decoded; by default all.
+        weights: For a list, each part's share of the rows in a shuffled epoch.
     """
 
     def __init__(
         self,
-        pattern: str,
+        pattern: str | Sequence[str | Dataset],
         transform: Callable[[dict[str, Any]], Any] | None = None,
         *,
         local: str | os.PathLike[str] = ".",
         classes: Sequence[str] | None = None,
+        labels: str | None = None,
+        rows: str | None = None,
+        window: int | None = None,
+        dtype: Any = None,
+        columns: Sequence[str] | None = None,
+        weights: Sequence[float] | None = None,
     ) -> None:
+        form = Format(rows, window, dtype, columns, labels, classes)
+        form.check()
         # The preloader of functions notices this use of a trial's variable.
         folder = bonfire.data or Path(local)
         address = os.environ.get("BONFIRE_FILES")
-        pattern = pattern.removeprefix("./")
-        files = Streamed(address, pattern) if address else Folder(folder, pattern)
-        self._pattern = pattern
-        self._rows = _open_rows(files, pattern, classes)
-        self._fingerprint = _fingerprint(files, self._rows)
+        if isinstance(pattern, str):
+            if weights is not None:
+                raise ValueError("weights needs a list of patterns or datasets")
+            part = _open(pattern, address or folder, form)
+        else:
+            part = _join(list(pattern), address or folder, form, weights)
+        self._pattern, self._rows, self._fingerprint = part[:3]
         self._is_streamed = bool(address)
         # What another loader has read: rows, jumps between them, and the last row.
         self._foreign = 0, 0, -1
         self.transform = transform
-        self.classes: list[str] = getattr(self._rows, "classes", [])
+        self.classes: list[str] = part.classes
         """The names of the folders that the labels stand for: as given, or sorted."""
         if classes is None:
             self._compare_classes()
@@ -68,6 +86,12 @@ class Dataset:
 
     def __len__(self) -> int:
         return self._rows.layout.rows
+
+    def __add__(self, other: Dataset) -> Dataset:
+        return Dataset([self, other])
+
+    def _read_own(self, numbers: Sequence[int]) -> list[Any]:
+        return self.__getitems__(Batch(numbers))
 
     def __getitem__(self, number: int) -> Any:
         return self._read([number])[0]
@@ -97,7 +121,14 @@ class Dataset:
         for number in numbers:
             rows, jumps, last = rows + 1, jumps + (number != last + 1), number
         self._foreign = rows, jumps, last
-        is_costly = self._is_streamed or isinstance(self._rows, ParquetRows)
+        is_costly = self._is_streamed or isinstance(
+            self._rows, (DecodedRows, CompressedRows)
+        )
+        if self._rows.layout.quotas and rows >= _JUMPS_MIN:
+            bonfire._warn(
+                "reader-weights",
+                f"only bonfire.DataLoader follows the weights of {self._pattern}",
+            )
         if is_costly and jumps >= max(_JUMPS_MIN, rows * 3 // 4):
             bonfire._warn(
                 "reader-order",
@@ -120,31 +151,77 @@ class Dataset:
         return None
 
 
-def _open_rows(files: Files, pattern: str, classes: Sequence[str] | None) -> Rows:
-    def count(*endings: str) -> int:
-        return sum(files.paths.count(f"{ending}\0".encode()) for ending in endings)
+class _Part(NamedTuple):
+    pattern: str
+    rows: Rows
+    fingerprint: str
+    classes: list[str]
+    read: Callable[[Sequence[int]], list[Any]]
 
-    if len(files) == 0:
-        raise FileNotFoundError(f"{pattern!r} matches no file in {files.place}")
-    if count(*_COMPRESSED):
-        raise ValueError(
-            f"{pattern!r} matches compressed tar files, whose rows cannot be read "
-            "one by one: decompress them"
+
+def _open(source: str | Dataset, place: str | Path, form: Format) -> _Part:
+    """place: the address of the worker, or a folder."""
+    if isinstance(source, Dataset) and len(source) == source._rows.layout.rows:
+        return _Part(
+            source._pattern,
+            source._rows,
+            source._fingerprint,
+            source.classes,
+            source._read_own,
         )
-    for ending, kind in ((".tar", TarRows), (".parquet", ParquetRows)):
-        if 0 < count(ending) < len(files):
-            paths = map(files.path, range(len(files)))
-            other = next(path for path in paths if not path.endswith(ending))
-            raise ValueError(
-                f"{pattern!r} matches {ending} files and others, such as {other}: "
-                f"let it end with {ending}"
+    if not isinstance(source, str):
+        raise TypeError(
+            f"a part must be a pattern or a whole bonfire.Dataset, not a {type(source).__name__}"
+        )
+    pattern = source.removeprefix("./")
+    files = (
+        Streamed(place, pattern) if isinstance(place, str) else Folder(place, pattern)
+    )
+    rows = form.open(files, pattern)
+    return _Part(
+        pattern,
+        rows,
+        _fingerprint(files, rows),
+        getattr(rows, "classes", []),
+        rows.take,
+    )
+
+
+def _join(
+    sources: list[str | Dataset],
+    place: str | Path,
+    form: Format,
+    weights: Sequence[float] | None,
+) -> _Part:
+    if not sources:
+        raise ValueError("the list of patterns or datasets is empty")
+    parts = [_open(source, place, form) for source in sources]
+    classes = max((part.classes for part in parts), key=len)
+    if any(part.classes not in ([], classes) for part in parts):
+        # Patterns get common labels. Datasets keep their own, as in PyTorch's ConcatDataset.
+        classes = list(
+            form.classes or sorted({name for part in parts for name in part.classes})
+        )
+        parts = [
+            _open(source, place, form._replace(classes=classes)) for source in sources
+        ]
+        if any(part.classes not in ([], classes) for part in parts):
+            classes = []
+            bonfire._warn(
+                "reader-classes",
+                "one label stands for several classes of the joined datasets: give all the same classes=",
             )
-        if count(ending):
-            rows: Rows = kind(files)
-            if rows.layout.rows == 0:
-                raise ValueError(f"the files of {pattern!r} have no rows")
-            return rows
-    return FileRows(files, classes)
+    rows = JoinedRows([(part.rows, part.read) for part in parts], weights)
+    digest = hashlib.sha256(
+        repr(([part.fingerprint for part in parts], rows.layout.quotas)).encode()
+    )
+    return _Part(
+        " + ".join(part.pattern for part in parts),
+        rows,
+        digest.hexdigest()[:16],
+        classes,
+        rows.take,
+    )
 
 
 def _fingerprint(files: Files, rows: Rows) -> str:

@@ -18,6 +18,7 @@ from abc import ABC, abstractmethod
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
@@ -56,6 +57,21 @@ class Files(ABC):
     @abstractmethod
     def read(self, ranges: Sequence[int]) -> list[bytes]:
         """Four numbers for each range: its position and size, and those of the piece to download for it."""
+
+    def read_part(self, file: int, offset: int, size: int) -> bytes:
+        """As far as the file reaches."""
+        size = min(size, self.sizes[file] - offset)
+        return (
+            self.read([self.positions[file] + offset, size] * 2)[0] if size > 0 else b""
+        )
+
+    def read_ahead(self, pieces: Iterable[tuple[int, int]]) -> None:
+        """Has these pieces downloaded in the background. Each is a position and a size."""
+        return
+
+    def line_runs(self) -> Iterator[tuple[int, int, int, int]]:
+        """Like `row_groups`, for the files whose lines an import has counted."""
+        return iter(())
 
     @abstractmethod
     def row_offsets(self, file: int) -> array[int]:
@@ -164,6 +180,15 @@ class Streamed(Files):
             return found
 
         return self._ask("read", array("Q", ranges).tobytes(), receive)
+
+    def read_ahead(self, pieces: Iterable[tuple[int, int]]) -> None:
+        ranges = array("Q", (number for piece in pieces for number in piece * 2))
+        # Workers of earlier releases do not know this request.
+        with suppress(OSError):
+            self._ask("ahead", ranges.tobytes(), http.client.HTTPResponse.read)
+
+    def line_runs(self) -> Iterator[tuple[int, int, int, int]]:
+        return self.row_groups()
 
     def row_offsets(self, file: int) -> array[int]:
         return array("Q", self._get(f"members/{self._numbers[file]}"))

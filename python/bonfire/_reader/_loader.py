@@ -16,6 +16,7 @@ from typing import Any
 import bonfire
 
 from .._runtime._names import keep_pickled_names
+from ._ahead import read_ahead
 from ._dataset import Batch, Dataset
 from ._order import LANES, VERSION, Plan
 from ._rows import ParquetRows
@@ -25,21 +26,26 @@ _LOOKS_MAX = 10
 _OPEN_BYTES_MAX = 1 << 30
 # After a validation on several processes: how many collective calls were made up to its last batch.
 _calls_at_validation: int | None = None
+# The shuffled orders that loops have begun.
+_begun: set[tuple[object, ...]] = set()
 
 
 class DataLoader:
     """Like PyTorch's, but gives each process its own rows, and can continue within an epoch.
 
     Args:
-        dataset: The rows.
+        dataset: The rows: a `bonfire.Dataset`, or a ConcatDataset of several.
         batch_size: The rows in a batch of each process.
         shuffle: Use another order in each epoch.
         drop_last: Leave out the last batch if it is not full.
         sampler: A DistributedSampler, of which it only takes the settings and the epoch.
+        seed: Gives this loader an order of its own, together with `bonfire.seed`.
         options: Passed to PyTorch's loader, such as `num_workers` and `collate_fn`.
     """
 
     # It is no subclass of PyTorch's, so that Lightning and accelerate do not divide its rows again.
+
+    _has_seed = False
 
     def __init__(
         self,
@@ -49,16 +55,21 @@ class DataLoader:
         *,
         drop_last: bool = False,
         sampler: Any = None,
+        seed: int | None = None,
         **options: Any,
     ) -> None:
         import torch.utils.data
 
+        if type(dataset) is torch.utils.data.ConcatDataset:
+            dataset = Dataset(vars(dataset)["datasets"])
         _check_arguments(dataset, batch_size, sampler, options)
         self.dataset, self.batch_size, self.drop_last = dataset, batch_size, drop_last
         # Usual loops and Lightning call `sampler.set_epoch`. Lightning also needs `batch_sampler`.
         self.sampler = self.batch_sampler = Batches(
             dataset, batch_size, bool(shuffle), drop_last, str(bonfire.seed)
         )
+        self.sampler.seed += f"/{seed}" if seed else ""
+        self._has_seed = seed is not None
         if sampler is not None:
             self.sampler.follow(sampler)
         # With PyTorch's global generator, a resumed run would draw one number more.
@@ -86,6 +97,7 @@ class DataLoader:
         global _calls_at_validation
         batches = self.sampler
         plan = batches.plan()
+        was_left = batches.taken > 1
         self._choose_start(plan)
         rank, epoch = batches.place()[0], batches.epoch
         if self._generator:
@@ -96,10 +108,36 @@ class DataLoader:
             # Counted here, because the sampler runs ahead of the training.
             batches.done = plan.end_of_step(batches.done)
             batches.taken += 1
+            if batches.taken == 2 and plan.shuffle:
+                self._check_repeat()
             if not plan.shuffle and plan.count_steps(batches.done) == 0:
                 _calls_at_validation = _count_calls() if plan.processes > 1 else None
             yield batch
+        if was_left and batches.start:
+            bonfire._warn(
+                "reader-rest-of-epoch",
+                f"a loop has got only {batches.taken} of {len(self)} batches: the rest of a loop "
+                "that was left early, as by break or zip. For a new order in each loop, as in "
+                "PyTorch, call loader.sampler.set_epoch(epoch) before it",
+            )
         batches.move(epoch + 1, 0)
+
+    def _check_repeat(self) -> None:
+        batches = self.sampler
+        order = (
+            self.dataset._fingerprint,
+            batches.seed,
+            batches.epoch,
+            batches.start,
+            batches.place(),
+        )
+        if order in _begun and not (self._has_seed or batches.is_placed):
+            bonfire._warn(
+                "reader-same-order",
+                f"two loops get the rows of {self.dataset._pattern} in the same order, unlike in "
+                "PyTorch: keep one loader for all epochs, or give each loader its own seed=",
+            )
+        _begun.add(order)
 
     def state_dict(self) -> dict[str, Any]:
         """The position after the last batch that was taken. It is the same in all processes."""
@@ -241,10 +279,15 @@ class Batches:
         plan = self.plan()
         self._check_plan(plan)
         key = f"{self.seed} {self.epoch}"
-        return map(Batch, plan.batches(self.place()[0], key, self.start))
+        batches = plan.batches(self.place()[0], key, self.start)
+        if self._dataset._is_streamed:
+            batches = read_ahead(self._dataset._rows, batches, self._size)
+        return map(Batch, batches)
 
     def _check_plan(self, plan: Plan) -> None:
         pattern, layout = self._dataset._pattern, plan.layout
+        if layout.quotas and not plan.shuffle:
+            raise ValueError(f"the weights of {pattern} need shuffle=True")
         if repeats := plan.count_repeats(self.start):
             bonfire._warn(
                 "reader-repeats",

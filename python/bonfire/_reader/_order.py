@@ -11,9 +11,9 @@ from __future__ import annotations
 
 import random
 from array import array
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
-from itertools import accumulate
+from itertools import accumulate, cycle
 from typing import NamedTuple
 
 from .._runtime._names import keep_pickled_names
@@ -40,6 +40,8 @@ class Layout(NamedTuple):
     """The bytes of all rows."""
     window_bytes: int
     """How much of a lane is shuffled at once."""
+    quotas: Sequence[tuple[int, int, int]] = ()
+    """With weights, for each source: its first row, its end, and its number of rows in an epoch."""
 
     @property
     def rows(self) -> int:
@@ -113,15 +115,11 @@ class _Lanes:
 
     def __init__(self, layout: Layout, key: str) -> None:
         self._key, self._rows, self._width = key, layout.rows, layout.window_rows
-        firsts = layout.firsts
-        if layout.size <= _WHOLE_BYTES_MAX and layout.rows <= _PIECES_MAX:
-            firsts = range(layout.rows + 1)
-        together = -(-(len(firsts) - 1) // _PIECES_MAX)
-        firsts = array("q", [*firsts[:-1:together], layout.rows])
-        pieces = _shuffled(range(len(firsts) - 1), key)
+        runs = _weighted_runs(layout, key) if layout.quotas else _runs(layout)
+        pieces = _shuffled(range(len(runs[0])), key)
         # For each piece in the new order: its first row, and its place in the sequence.
-        self._firsts = array("q", (firsts[piece] for piece in pieces))
-        sizes = (firsts[piece + 1] - firsts[piece] for piece in pieces)
+        self._firsts = array("q", (runs[0][piece] for piece in pieces))
+        sizes = (runs[1][piece] - runs[0][piece] for piece in pieces)
         self._places = array("q", accumulate(sizes, initial=0))
         # The sequence is a ring, so that few large pieces are cut elsewhere in each epoch.
         start = int(random.Random(f"{key} start").random() * layout.rows)
@@ -166,6 +164,38 @@ class _Lanes:
             rows += range(row, row + count)
             at += count
         return start, _shuffled(rows, f"{self._key} {lane} {start}")
+
+
+def _runs(layout: Layout) -> tuple[Sequence[int], Sequence[int]]:
+    """The first rows, and the ends, of the runs that are shuffled."""
+    firsts = layout.firsts
+    if layout.size <= _WHOLE_BYTES_MAX and layout.rows <= _PIECES_MAX:
+        firsts = range(layout.rows + 1)
+    together = -(-(len(firsts) - 1) // _PIECES_MAX)
+    firsts = array("q", [*firsts[:-1:together], layout.rows])
+    return firsts[:-1], firsts[1:]
+
+
+def _weighted_runs(layout: Layout, key: str) -> tuple[Sequence[int], Sequence[int]]:
+    """Each source is a ring of shuffled runs, and an epoch goes on where the last one has stopped.
+
+    So at the end of any epoch, the rows of a source have come equally often, give or take one.
+    """
+    seed, _, epoch = key.rpartition(" ")
+    cuts, firsts, ends = _runs(layout)[0], array("q"), array("q")
+    for begin, end, left in layout.quotas:
+        own = [begin, *cuts[bisect_right(cuts, begin) : bisect_left(cuts, end)], end]
+        skipped = int(epoch) * left % (end - begin)
+        ring = cycle(_shuffled(range(len(own) - 1), f"{seed} source {begin}"))
+        while left:
+            run = next(ring)
+            first = min(own[run] + skipped, own[run + 1])
+            count = min(own[run + 1] - first, left)
+            skipped, left = skipped - (first - own[run]), left - count
+            if count:
+                firsts.append(first)
+                ends.append(first + count)
+    return firsts, ends
 
 
 def _turns_before(position: int, turn: int) -> int:

@@ -18,6 +18,7 @@ class Doubled(bonfire.Dataset):
 
 
 def loader_of(size=20, shuffle=True, kind="tar", **options):
+    options.setdefault("seed", 0)
     return bonfire.DataLoader(bonfire.Dataset(PATTERNS[kind], number_of), size, shuffle, collate_fn=list, **options)
 
 
@@ -105,11 +106,21 @@ def check_wrong_loops(first, state):
     with warns("reader-same-batch"):
         loader = loader_of()
         assert [next(iter(loader)) for _ in range(11)] == [first[0]] * 11
+    with warns("reader-same-order"):
+        assert list(loader_of(seed=None)) == first
+    with warns():
+        assert list(loader_of(seed=1)) != first
+        both = bonfire.DataLoader(torch.utils.data.ConcatDataset([data, data]), 50, True, collate_fn=list)
+        assert sorted(flat(both)) == sorted(2 * flat(first))
+    with warns("reader-rest-of-epoch"):
+        loader = loader_of()
+        assert [len(list(islice(loader, 8))) for _ in range(2)] == [8, 3]
     with warns("reader-begins-anew"):
         bonfire.resume = Path("model.pt")
         list(loader_of())
     for wrong, error in [
         (lambda: bonfire.DataLoader(Subset(data, [0])), "not a Subset"),
+        (lambda: list(bonfire.DataLoader(bonfire.Dataset([data, data], weights=[1, 2]))), "shuffle=True"),
         (lambda: loader_of(sampler=range(9)), "chooses the order"),
         (lambda: list(loader_of(204, drop_last=True)), "leaves no batch"),
     ]:

@@ -131,7 +131,7 @@ def test_parquet_gives_the_rows_of_pyarrow_and_decodes_a_group_about_once(tmp_pa
     expected = pyarrow.parquet.read_table(tmp_path / "parquet").to_pylist()
     pyarrow.parquet.write_table(pyarrow.table({"bin": []}), tmp_path / "parquet/empty.parquet")
     monkeypatch.setattr(_rows, "_DECODED_BYTES_MIN", 0)
-    monkeypatch.setattr(_rows, "_PARQUET_WINDOW_BYTES", 3000)
+    monkeypatch.setattr(_rows, "DECODED_WINDOW_BYTES", 3000)
     data = bonfire.Dataset("**/*.parquet", local=tmp_path)
     assert data[-1] == expected[-1]
     rows = pickle.loads(pickle.dumps(data))._rows
@@ -149,7 +149,7 @@ def test_files_are_sorted_by_path_and_labelled_by_folder(tmp_path, capsys):
     for path in [*paths, "t/a/5.txt", "t/bonfire-data/6.jpg"]:
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path).write_text(path * (path != paths[1]))
-    train = bonfire.Dataset("t/*.jpg", local=tmp_path)
+    train = bonfire.Dataset("t/*.jpg", local=tmp_path, labels="parent")
     assert train.classes == ["a", "a-b", "c"]
     expected = zip(paths[:3], [paths[0].encode(), b"", paths[2].encode()], [1, 0, 2], strict=True)
     assert [tuple(row.values()) for row in train] == list(expected)
@@ -222,9 +222,9 @@ def test_the_loader_with_pytorch(tmp_path):
 EPOCH = """
 import hashlib, bonfire
 from bonfire._reader._order import Plan
-from reader_data import PATTERNS
-for pattern in [*PATTERNS.values(), "files/*1.bin", "odd/*"]:
-    data = bonfire.Dataset(pattern, local="data")
+from reader_data import FORMATS, PATTERNS
+for pattern in [*PATTERNS.values(), "files/*1.bin", "odd/*", *FORMATS]:
+    data = bonfire.Dataset(pattern, local="data", **FORMATS.get(pattern, {}))
     rows = [data._rows.take(batch) for batch in Plan(data._rows.layout, 50, 1, True, False).batches(0, "17 0")]
     print("epoch", len(data), data.classes, data._fingerprint, hashlib.sha256(repr(rows).encode()).hexdigest())
 """
@@ -235,18 +235,19 @@ def test_a_trial_gets_the_rows_of_a_run_by_hand_in_their_order(tmp_path):
         write(tmp_path / "data", kind, 203, 6000)
     (tmp_path / "data/files/00/000003.empty").touch()
     (tmp_path / "data/odd").mkdir()
+    reader_data.write_language(tmp_path / "data", 900)
     members = [("a", None), (f"a/{'n' * 120}.x", b"1"), ("b", None), (f"a/{'n' * 120}.y.z", b""), ("c", b"2")]
     for form in [tarfile.GNU_FORMAT, tarfile.PAX_FORMAT]:
         write_tar(tmp_path / f"data/odd/{form}.tar", members, form)
     write_tar(tmp_path / "data/odd/1a.tar", [])
     (tmp_path / "epoch.py").write_text(EPOCH + "bonfire._warn('reader-test', 'this reaches the sweep')")
     expected = subprocess.check_output([sys.executable, "epoch.py"], cwd=tmp_path, env=BY_HAND, text=True)
-    assert [line.split()[1] for line in expected.splitlines()] == ["203", "203", "203", "21", "4"]
+    assert [line.split()[1] for line in expected.splitlines()] == ["203", "203", "203", "21", "4", *["900"] * 4]
     run = commands_in(tmp_path)
-    for stream in [True, False]:
-        files, data = ["epoch.py", reader_data.__file__], {"files": "data", "stream": stream}
+    for stream, in_place in [(True, False), (False, False), (True, True), (False, True)]:
+        files, data = ["epoch.py", reader_data.__file__], {"files": "data", "stream": stream, "in_place": in_place}
         write_spec(tmp_path, command=[sys.executable, "epoch.py"], files=files, data=data)
         run("run", "tune.yaml", "--quiet", "--workers=1", "--slots=1")
         log = run("trial", "logs", "last/0")
-        assert all(line in log for line in expected.splitlines()), log
+        assert all(line in log for line in expected.splitlines()) and "not counted" not in log, log
     assert "this reaches the sweep" in run("sweep", "show", "last", "-o", "json")

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 import bonfire
+import numpy
 import torch
 import transformers
 
@@ -23,22 +24,19 @@ if action == "make":
     sys.exit()
 
 exported, epochs, texts, lr = rest
-tokenizer = transformers.AutoTokenizer.from_pretrained(exported)
-
-
-def tokens(paths):
-    return torch.tensor([tokenizer(path.read_text(), truncation=True, max_length=64).input_ids for path in paths])
-
-
-valid = tokens(Path(texts).glob("valid/*"))
+assert transformers.AutoTokenizer.from_pretrained(exported)("text").input_ids
+train, valid = (
+    torch.tensor(numpy.load(Path(texts, f"{name}.npy")).astype("int64")).view(-1, 64) for name in ["train", "valid"]
+)
 # The reader only supplies the order.
-order = bonfire.DataLoader(bonfire.Dataset("train/*", lambda row: row["path"], local=texts), 6, shuffle=True)
+order = bonfire.DataLoader(bonfire.Dataset("train*", window=64, local=texts), 6, shuffle=True).sampler
 model = transformers.AutoModelForCausalLM.from_pretrained(folder)
 optimizer = torch.optim.AdamW(model.parameters(), lr=float(lr))
 losses = []
-for _ in range(int(epochs)):
-    for paths in order:
-        batch = tokens(Path(texts, path) for path in paths)
+for epoch in range(int(epochs)):
+    order.set_epoch(epoch)
+    for numbers in order:
+        batch = train[list(numbers)]
         model(batch, labels=batch).loss.backward()
         optimizer.step()
         optimizer.zero_grad()

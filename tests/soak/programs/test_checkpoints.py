@@ -97,7 +97,7 @@ def python(*arguments):
 def test_the_fsdp_example_loses_a_worker_and_grows_again(tmp_path):
     judge, example = HERE / "judge_language_model.py", ROOT / "examples/fsdp"
     python(judge, "make", tmp_path / "tiny")
-    python(example / "make_texts.py", tmp_path / "texts", "--train=12")
+    python(example / "make_tokens.py", tmp_path / "texts", "--train=768", "--model", tmp_path / "tiny")
     # The trial must not end before it has grown, so it has more epochs than it will train.
     command = ["python3", "train.py", f"--model={tmp_path / 'tiny'}", "--lr=0.001", "--epochs=1000"]
     search = {"objective": {"metric": "valid.loss", "goal": "minimize"}}
