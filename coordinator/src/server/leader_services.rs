@@ -152,7 +152,7 @@ impl LeaderServices {
             http: http::serving::client(),
             is_full: Arc::default(),
             places: Arc::new(crate::blobs::places::Places::new(
-                &parts.config,
+                parts.config,
                 disk.data.path(),
             )),
             app: parts.app,

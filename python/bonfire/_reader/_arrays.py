@@ -12,12 +12,15 @@ from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+import bonfire
+
 from ._files import Files
 from ._order import PIECE_BYTES, Layout
 from ._rows import WINDOW_BYTES, Row, Rows
 
 _HEADER_BYTES_MAX = 16 << 10
 _HEADERS_AT_ONCE = 1024
+_LOST_MAX = 0.05
 
 
 class ArrayRows(Rows):
@@ -25,6 +28,7 @@ class ArrayRows(Rows):
         """window: the tokens in a row; without it, rows lie along the first axis."""
         self._files, self._is_window = files, window is not None
         self._positions, firsts, kinds = array("Q"), array("Q", [0]), set()
+        tokens = 0
         for file, start in enumerate(_starts(files)):
             path = files.path(file)
             try:
@@ -36,6 +40,7 @@ class ArrayRows(Rows):
             rows, *self._shape = (
                 (math.prod(shape) // window, window) if window else shape
             )
+            tokens += math.prod(shape)
             kinds.add((self._dtype, *self._shape))
             if len(kinds) > 1:
                 raise ValueError(
@@ -47,6 +52,12 @@ class ArrayRows(Rows):
             position = files.positions[file] + offset
             self._positions.extend(
                 range(position, position + rows * self._size, each * self._size)
+            )
+        if window and (lost := 1 - firsts[-1] * window / max(tokens, 1)) > _LOST_MAX:
+            bonfire._warn(
+                "reader-short-files",
+                f"{lost:.0%} of the tokens are left out, since they fill no window of "
+                f"{window:,} at the ends of their files: join short files",
             )
         self.layout = Layout(firsts, firsts[-1] * self._size, WINDOW_BYTES)
 

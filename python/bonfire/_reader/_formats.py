@@ -74,7 +74,7 @@ class Format(NamedTuple):
     def _choose(self, files: Files, pattern: str) -> Rows:
         if self.window or self.rows == "npy":
             # Any bytes would pass for tokens, also those of an index or a README.
-            name = files.path(0).rpartition("/")[2]
+            name = files.path(files.sizes.index(max(files.sizes))).rpartition("/")[2]
             _all_end_with(
                 files, pattern, name[name.rfind(".") :] if "." in name else ".bin"
             )
@@ -103,7 +103,18 @@ class Format(NamedTuple):
         top = pattern.partition("*")[0].count("/")
         if self.labels is None and self.classes is None:
             _compare_labels(files, top)
-        return FileRows(files, self.classes, top if self.labels == "top" else None)
+        rows = FileRows(files, self.classes, top if self.labels == "top" else None)
+        if (
+            self.labels == "top"
+            and len(rows.classes) == 1
+            and files.path(0).count("/") > top + 1
+        ):
+            bonfire._warn(
+                "reader-labels",
+                f"all files of {pattern} have the class {rows.classes[0]!r}: "
+                "put the first * where the folders of the classes are, as in train/*.jpg",
+            )
+        return rows
 
 
 def _count(files: Files, *endings: str) -> int:

@@ -135,7 +135,8 @@ class DataLoader:
             bonfire._warn(
                 "reader-same-order",
                 f"two loops get the rows of {self.dataset._pattern} in the same order, unlike in "
-                "PyTorch: keep one loader for all epochs, or give each loader its own seed=",
+                "PyTorch: call loader.sampler.set_epoch(epoch) on a new loader for each epoch, "
+                "and give loaders that run side by side each its own seed=",
             )
         _begun.add(order)
 
@@ -254,7 +255,7 @@ class Batches:
         now, pattern = self.describe(), self._dataset._pattern
         if saved["data"] != now["data"]:
             text = (
-                f"the files of {pattern} have changed since the checkpoint "
+                f"the files of {pattern} have changed since the checkpoint, or their window or weights "
                 f"({saved['length']:,} rows then, {now['length']:,} now)"
             )
         elif saved["order"] != now["order"]:

@@ -149,7 +149,7 @@ mod tests {
         let runs = [(0, 0, 500), (100, 1, 0), (110, 0, 610)];
         let tree = Tree {
             sources: Vec::new(),
-            packs: Vec::new().into(),
+            packs: Vec::new(),
             runs: runs
                 .map(|(position, pack, offset)| Run {
                     position,
