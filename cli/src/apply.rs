@@ -135,10 +135,17 @@ async fn submit_once(global: &Global, file: &mut SpecFile) -> Outcome {
 /// All problems with their positions.
 pub async fn validate(global: &Global, args: &Validate) -> Outcome {
     match File::read(&args.spec)? {
+        File::Sweep(file) if args.rehearse && file.spec.program.is_some() => {
+            crate::sweep::rehearse::rehearse(global, *file, args.time_limit).await
+        }
+        _ if args.rehearse => {
+            Err(Error::invalid("--rehearse is for sweeps with a command").hint("leave it out"))
+        }
         File::Dataset(file) => print_valid(args, &file.resolved()),
         File::FeatureView(view) => print_valid(args, &view),
         File::Sweep(file) => {
             spec::warn(&file);
+            spec::check_parameter_file(&file)?;
             if let Some(dataset) = check_data(global, &file).await? {
                 show_memory(&dataset);
             }

@@ -8,6 +8,7 @@ mod fleet;
 mod gc;
 mod help;
 mod import;
+mod init;
 mod model;
 mod reading;
 mod serve;
@@ -30,6 +31,7 @@ pub use fleet::{ByUser, FleetCommand, SetAside};
 pub use gc::Gc;
 pub use help::{asks_for_json_lines, parse};
 pub use import::{ImportCommand, ImportMlflow};
+pub use init::{Example, Init};
 pub use model::{
     Deploy, Evaluate, Explain, ModelCommand, MonitorModel, Package, Predict, Register,
     RolloutCommand, Serve,
@@ -139,9 +141,9 @@ pub enum OutputForm {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create a spec for a table
+    /// Create a spec for a command, for a sweep of W&B, or for a table
     #[command(
-        after_help = "Examples:\n  bonfire init iris.csv\n  bonfire init iris.csv --label species\n  bonfire init --example digits"
+        after_help = "Examples:\n  bonfire init -- python3 train.py --epochs 5\n  bonfire init sweep.yaml\n  bonfire init iris.csv\n  bonfire init iris.csv --label species\n  bonfire init --example digits"
     )]
     Init(Init),
     /// Run a sweep and show its progress; trains on this machine, unless a coordinator is given or running
@@ -275,31 +277,6 @@ pub enum Command {
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct Init {
-    /// Table (a CSV, Excel, Parquet or JSON file), or a folder with a folder of images for each class
-    #[arg(required_unless_present = "example")]
-    pub file: Option<PathBuf>,
-    /// Column to predict [default: a column with a common name, such as label or target, otherwise the last column that can be predicted
-    /// (not an ID, a constant or long text)]
-    #[arg(long, value_name = "COLUMN", requires = "file")]
-    pub label: Option<String>,
-    /// Write an example with its data instead
-    #[arg(long, value_enum, value_name = "NAME", conflicts_with = "file")]
-    pub example: Option<Example>,
-    /// Set a column's type: numeric, categorical, text or image; may be repeated
-    #[arg(long = "type", value_name = "COLUMN=KIND", value_parser = dataset::parse_type, requires = "file")]
-    pub types: Vec<(String, String)>,
-    #[command(flatten)]
-    pub reading: ReadingArgs,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Example {
-    /// A classifier of handwritten digits
-    Digits,
-}
-
-#[derive(Clone, Debug, Args)]
 pub struct Run {
     #[command(flatten)]
     pub work: WorkArgs,
@@ -341,6 +318,12 @@ pub struct Validate {
     /// Print the spec with its defaults filled in, except for those of a deployment's resources
     #[arg(long)]
     pub resolved: bool,
+    /// Run a trial of a program on this machine, kill it after a checkpoint, and check that it continues in another folder
+    #[arg(long, conflicts_with = "resolved")]
+    pub rehearse: bool,
+    /// Time for each of the three starts of a rehearsal
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = bonfire_client::text::parse_duration)]
+    pub time_limit: std::time::Duration,
 }
 
 #[derive(Debug, Args)]

@@ -147,7 +147,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
         Command::Queue(args) => fleet::queue::run(global, args).await,
         Command::Fleet(command) => fleet::run(global, command).await,
         Command::Token(command) => fleet::token::run(global, command).await,
-        Command::Init(args) => sweep::init::init(args),
+        Command::Init(args) => sweep::init::init(args).await,
         Command::Sim(args) => sweep::sim::sim(args),
         Command::Trace(args) => sweep::sim::trace(args),
         Command::Schema(args) => apply::schema(args),

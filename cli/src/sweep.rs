@@ -10,6 +10,7 @@ pub mod logs;
 pub mod plot;
 pub mod preview;
 pub mod refit;
+pub mod rehearse;
 pub mod resume;
 pub mod retry;
 pub mod run;

@@ -111,6 +111,12 @@ fn describe(document: &TrialDocument) -> String {
     ];
     let positive = document.outline().positive;
     facts.extend(positive.map(|class| ("positive class", text::visible(class))));
+    if let Some(command) = &document.command {
+        facts.push((
+            "command",
+            text::visible(&Vec::from_iter(command.iter().map(|word| text::quoted(word))).join(" ")),
+        ));
+    }
     if let Some(files) = &document.files {
         facts.push(("files", files.chars().take(12).collect()));
     }
@@ -345,6 +351,12 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
     let spec = documents::spec(&front.link.fleet, sweep_of(&parent)).await?;
     let (placement, overrides) = placement::split(&args.overrides);
     let parameters = override_parameters(&parent, &overrides);
+    let is_data =
+        |key: &String| key.starts_with("data.files") && !parent.row.parameters.contains_key(key);
+    if spec.file_sources().next().is_some() && parameters.keys().any(is_data) {
+        let error = Error::invalid("a fork reads the same data.files as its parent");
+        return Err(error.hint("export the checkpoint, and start a new sweep with the other files"));
+    }
     if parent.checkpoints.is_empty() {
         let text = format!("{} has no checkpoint to fork from", parent.row.trial);
         let hint = match spec.is_external() {

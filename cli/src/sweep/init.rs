@@ -1,11 +1,20 @@
-//! `init`: creates a spec for a table or a folder of images, or an example that is included in the binary.
+//! `init`: creates a spec for a command, a sweep of W&B, a table or a folder of images, or an example that is included in the binary.
+
+mod checkpoints;
+mod command;
+mod copy;
+mod metrics;
+mod options;
+mod page;
+mod survey;
+mod wandb;
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use bonfire_client::Error;
-use bonfire_client::sweep::findings;
+use bonfire_client::sweep::{findings, job};
 use bonfire_data::{ImportOptions, image_sets, peek, survey};
 use bonfire_domain::draft::{Draft, DraftError, Table, draft};
 use bonfire_domain::spec::check;
@@ -23,8 +32,21 @@ const DIGITS_DATA: &[u8] = include_bytes!("init/digits.parquet");
 ///
 /// # Errors
 /// The table cannot be read or has nothing to learn, or the file exists.
-pub fn init(args: &Init) -> Outcome {
-    let (path, document, summary) = match (&args.file, args.example) {
+pub async fn init(args: &Init) -> Outcome {
+    // `bonfire init -- iris.csv` names a table.
+    let (file, words) = match &args.command[..] {
+        [word] if job::names_spec(word) || Path::new(word).is_dir() => (Some(word.into()), &[][..]),
+        words => (args.file.clone(), words),
+    };
+    let (path, document, summary) = match (&file, args.example) {
+        _ if !words.is_empty() => return command::draft(words, args.time_limit).await?.write(),
+        (Some(file), _)
+            if file
+                .extension()
+                .is_some_and(|end| end == "yaml" || end == "yml") =>
+        {
+            return wandb::convert(file)?.write();
+        }
         (Some(file), _) => {
             let options = ImportOptions {
                 reading: args.reading.reading(),

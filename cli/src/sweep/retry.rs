@@ -186,7 +186,12 @@ fn changes(old: &Program, new: &Program) -> Vec<&'static str> {
         ("env", old.env != new.env),
         ("secrets", old.secrets != new.secrets),
         ("keep", old.keep != new.keep),
-        ("metrics", old.metrics != new.metrics),
+        (
+            "metrics",
+            (&old.metrics, old.tensorboard, old.wandb)
+                != (&new.metrics, new.tensorboard, new.wandb),
+        ),
+        ("parameter_file", old.parameter_file != new.parameter_file),
         ("serve", old.serve != new.serve),
         (
             "image",

@@ -5,6 +5,7 @@ use bonfire_client::sweep::{baseline, submit};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::view::{SuggestionsDocument, SweepDocument, SweepRow};
+use bonfire_serving::model::checkpoint_data::ending_of;
 
 use crate::args::{Global, LocalArgs, Run, Submit};
 use crate::connect::IfMissing;
@@ -271,10 +272,11 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     }
     if let Some(program) = program
         && let Ok(trial) = documents::trial(&front.link.fleet, &program.trial).await
-        && !trial.checkpoints.is_empty()
+        && let Some(last) = trial.checkpoints.last()
     {
+        let ending = ending_of(&front.link, last).await.unwrap_or_default();
         let export = format!(
-            "bonfire checkpoint export {} {name}-last{flags}",
+            "bonfire checkpoint export {} {name}-last{ending}{flags}",
             program.trial
         );
         commands.push(("export the last checkpoint", export));
@@ -332,12 +334,17 @@ async fn has_remaining_trials(front: &Foreground, document: &SweepDocument) -> b
 }
 
 /// End of the file name for the best checkpoint of a trial; `None` if no checkpoint has a value, or the fleet does not answer.
-async fn export_suffix(front: &Foreground, trial: &str) -> Option<&'static str> {
+async fn export_suffix(front: &Foreground, trial: &str) -> Option<String> {
     let trial = documents::trial(&front.link.fleet, trial).await.ok()?;
     let mut checkpoints = trial.checkpoints.iter();
-    let is_saved = checkpoints.any(|c| c.manifest.is_some() && c.value.is_some());
-    let is_program = trial.outline().is_program;
-    is_saved.then_some(if is_program { "-best" } else { ".safetensors" })
+    let saved = checkpoints.rfind(|c| c.manifest.is_some() && c.value.is_some())?;
+    Some(match trial.outline().is_program {
+        true => format!(
+            "-best{}",
+            ending_of(&front.link, saved).await.unwrap_or_default()
+        ),
+        false => ".safetensors".to_owned(),
+    })
 }
 
 /// The last metrics of the first trial, such as `accuracy 0.93, loss 0.21`; `None` if there are none, or the fleet does not answer.

@@ -3,6 +3,8 @@
 use bonfire_client::Error;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::submit::{self, Submission};
+use bonfire_domain::spec::{Problem, SEED, nearest, parameter_names, prefix_of_all};
+use bonfire_launch::parameter_file::ParameterFile;
 use bonfire_sources::{data_files, pretrained};
 
 use crate::args::{SpecArgs, WorkArgs};
@@ -44,11 +46,74 @@ pub fn warn(file: &SpecFile) {
     }
 }
 
+/// # Errors
+/// The file is not sent, cannot be parsed, or lacks the key of a parameter that no argument names.
+pub fn check_parameter_file(file: &SpecFile) -> Result<(), Error> {
+    let Some((program, name)) = file
+        .spec
+        .program
+        .as_ref()
+        .and_then(|program| Some((program, program.parameter_file.as_ref()?)))
+    else {
+        return Ok(());
+    };
+    let problem = |text: &str| {
+        file.problems(vec![Problem::at_path(
+            "parameter_file",
+            format!("{name} {text}"),
+        )])
+    };
+    let files = file.program_files()?;
+    let sent = files
+        .iter()
+        .find(|(path, ..)| *path == std::path::Path::new(name.trim_start_matches("./")));
+    let found = ParameterFile::read(
+        sent.ok_or_else(|| problem("is not among the files that are uploaded"))?
+            .1,
+    )
+    .map_err(|text| problem(&text))?;
+    let all = file
+        .spec
+        .search
+        .iter()
+        .flat_map(|search| search.space.parameters());
+    let choosers = Vec::from_iter(
+        all.flat_map(|parameter| &parameter.when)
+            .map(|condition| condition.parameter.as_str()),
+    );
+    let is_passed = |key: &str| {
+        program
+            .command
+            .iter()
+            .any(|word| prefix_of_all(word).is_some() || word.contains(&format!("{{{key}")))
+    };
+    match parameter_names(&file.spec)
+        .into_iter()
+        .find(|key| !(found.has(key) || is_passed(key) || *key == SEED || choosers.contains(key)))
+    {
+        Some(key) => {
+            let keys = || found.values().map(|(known, _)| known);
+            let similar = keys()
+                .find(|known| known.ends_with(&format!(".{key}")))
+                .or_else(|| nearest(key, keys()));
+            let hint = similar.map_or_else(
+                || "add that key with a value on its line".to_owned(),
+                |known| format!("did you mean {known}?"),
+            );
+            Err(problem(&format!(
+                "has no value for the parameter {key}: {hint}"
+            )))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Uploads the networks, the program and the data of a spec, and completes it.
 ///
 /// # Errors
 /// As [`pretrained::upload`] and [`submit::prepare`].
 pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> {
+    check_parameter_file(file)?;
     submit::check_names(link, file).await?;
     let file = pretrained::upload(link, file).await?;
     let own_class = link

@@ -89,6 +89,15 @@ const KNOWN: &[Ability] = &[
         is_needed: |spec| spec.program.as_ref().is_some_and(|one| one.reads_in_place),
         lack: "read files in place (data.in_place): upgrade them",
     },
+    Ability {
+        name: "project-parameters",
+        is_needed: |spec| {
+            spec.program
+                .as_ref()
+                .is_some_and(|one| one.wandb || one.parameter_file.is_some())
+        },
+        lack: "run a command with metrics: wandb or parameter_file: upgrade them",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 

@@ -4,6 +4,7 @@
 
 pub mod ability;
 pub mod admit;
+pub mod arguments;
 pub mod change;
 pub mod checkpoint;
 pub mod checkpoint_queue;

@@ -19,6 +19,13 @@ pub const NAMED_BYTES_MAX: u64 = 2 << 40;
 /// The default for the time after which a worker deletes outputs that the fleet has not stored.
 pub const KEEP_SECONDS: u64 = 30 * 24 * 3_600;
 
+/// The endings of files with weights.
+#[rustfmt::skip]
+pub const WEIGHTS: &[&str] = &[
+    "pt", "pth", "ckpt", "safetensors", "bin", "distcp", "onnx", "gguf", "h5", "keras", "pb", "msgpack", "mpk", "bpk", "pkl", "joblib",
+    "ubj", "cbm", "model", "weights",
+];
+
 /// The ends of paths at which common tools keep keys, tokens and passwords.
 #[rustfmt::skip]
 const CREDENTIALS: &[&str] = &[

@@ -12,6 +12,7 @@ type Setting = (&'static str, fn(&Spec) -> bool);
 /// Those that a submission sets by itself.
 pub const ROWS_VERSION: &str = "train.rows_version";
 pub const SMALL_CATEGORIES: &str = "train.small_categories";
+pub const DOTS_EXPONENTS: &str = "the spelling 5.0e-6 of parameters";
 pub const GPU_IN_PERCENT: &str = "resources.gpu between quarters";
 
 const KNOWN: &[Setting] = &[
@@ -38,6 +39,17 @@ const KNOWN: &[Setting] = &[
     ("data.files", |spec| spec.file_sources().next().is_some()),
     ("data.in_place", |spec| {
         spec.program.as_ref().is_some_and(|p| p.reads_in_place)
+    }),
+    ("metrics: wandb", |spec| {
+        spec.program.as_ref().is_some_and(|p| p.wandb)
+    }),
+    ("parameter_file", |spec| {
+        spec.program
+            .as_ref()
+            .is_some_and(|p| p.parameter_file.is_some())
+    }),
+    (DOTS_EXPONENTS, |spec| {
+        spec.program.as_ref().is_some_and(|p| p.dots_exponents)
     }),
     (GPU_IN_PERCENT, |spec| spec.resources.gpu_in_percent),
     ("resources.gpu_memory", |spec| {

@@ -238,6 +238,9 @@ pub struct TrialDocument {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub env_hidden: bool,
     pub dataset: Option<String>,
+    /// The program and the arguments of its last start. `$BONFIRE_RESUME` stands for the path of a checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<Vec<String>>,
     /// Digest of the archive of the files that the trial's program was run with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
@@ -459,6 +462,7 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
             spec.resolved()
         }),
         dataset: sweep.dataset.map(|d| d.hex()),
+        command: attempts::last_command(sweep, &trial),
         files: archive.map(|archive| archive.digest.hex()),
         image: program.and_then(|program| program.image_digest.clone()),
         artifacts: artifacts_of(cluster, id, &BTreeMap::new()),

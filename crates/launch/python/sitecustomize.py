@@ -49,6 +49,11 @@ if "BONFIRE_RESUME" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_restored_paths")
 if "BONFIRE_STOP" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_torchrun")
+for _part in ("rehearsal", "survey"):
+    if f"BONFIRE_{_part.upper()}" in os.environ and sys.hexversion >= 0x03080000:
+        __import__(f"bonfire_{_part}")
+if "BONFIRE_PARAMS" in os.environ and sys.hexversion >= 0x03080000:
+    __import__("bonfire_wandb").follow_trial()
 # Before Python 3.10, only a command shows its name here, and not a module.
 _arguments = getattr(sys, "orig_argv", getattr(sys, "argv", [])[:1])
 if "PET_NNODES" in os.environ and any("accelerate" in word for word in _arguments):

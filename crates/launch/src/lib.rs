@@ -4,6 +4,7 @@
 pub mod container;
 pub mod files;
 pub mod locked_memory;
+pub mod parameter_file;
 pub mod ports;
 pub mod python;
 pub mod secrets;

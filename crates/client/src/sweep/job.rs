@@ -45,7 +45,7 @@ pub fn is_in_home(file: &SpecFile) -> bool {
 }
 
 /// Doubles braces, so that none is taken for a placeholder. A closing brace without an opening one stands for itself.
-fn escape(argument: &str) -> String {
+pub fn escape(argument: &str) -> String {
     let (mut escaped, mut open) = (String::new(), 0_usize);
     for character in argument.chars() {
         if character == '{' || (character == '}' && open > 0) {
@@ -58,7 +58,7 @@ fn escape(argument: &str) -> String {
 }
 
 /// That of the first script in the command, or else of its program.
-fn name(command: &[String]) -> String {
+pub fn name(command: &[String]) -> String {
     let is_script = |path: &&Path| {
         path.extension()
             .is_some_and(|end| end == "py" || end == "sh")

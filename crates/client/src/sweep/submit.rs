@@ -66,8 +66,23 @@ pub async fn prepare(
             })?;
     }
     fit_gpus(client, &mut spec).await?;
+    if let Some(program) = spec
+        .program
+        .as_mut()
+        .filter(|program| program.dots_exponents)
+    {
+        let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
+        program.dots_exponents = fleet
+            .settings
+            .iter()
+            .any(|known| known == settings::DOTS_EXPONENTS);
+    }
     check_settings(&client.fleet, &spec).await?;
-    spec.program = program::upload(client, file).await?;
+    let uploaded = program::upload(client, file).await?.zip(spec.program);
+    spec.program = uploaded.map(|(mut uploaded, fitted)| {
+        uploaded.dots_exponents = fitted.dots_exponents;
+        uploaded
+    });
     let origin = origin::of(&file.path);
     let (mut name, mut manifest) = match &file.source {
         SpecRows::None => {

@@ -22,6 +22,8 @@ pub(crate) struct ClusterFields {}
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SweepFields {
     pub outputs: Outputs,
+    /// When a retry has replaced the command, with the arguments and their groups until then.
+    pub earlier_commands: Vec<(crate::WallMs, Vec<String>, Vec<std::ops::Range<usize>>)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -34,6 +34,14 @@ impl Cluster {
         self.library.blobs.try_add_references(&spec.blobs())?;
         self.library.blobs.release(&old_blobs);
         let sweep = self.sweep_mut(id)?;
+        let command = |spec: &Spec| {
+            spec.program
+                .as_ref()
+                .map(|program| (program.command.clone(), program.groups.clone()))
+        };
+        if let Some(old) = command(&sweep.spec).filter(|old| Some(old) != command(&spec).as_ref()) {
+            sweep.named.earlier_commands.push((at, old.0, old.1));
+        }
         sweep.set_spec(spec);
         if corrected.is_some() {
             let is_retried = |number| failed.iter().any(|trial| trial.number == number);
@@ -78,7 +86,7 @@ fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
         new.streams = old.streams;
     }
     new.data_files.clone_from(&old.data_files);
-    new.reads_in_place = old.reads_in_place;
+    (new.reads_in_place, new.dots_exponents) = (old.reads_in_place, old.dots_exponents);
     if (&new.image, new.image_file) == (&old.image, old.image_file) {
         new.image_digest = old.image_digest.take();
     }

@@ -70,3 +70,27 @@ pub(super) fn attempts(sweep: &Sweep, trial: &Trial) -> Vec<AttemptDocument> {
     }
     attempts
 }
+
+pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> {
+    let (spec, last) = (sweep.spec_of(trial), trial.history.last()?);
+    let mut program = spec.program.clone()?;
+    if let Some((_, command, groups)) = sweep
+        .named
+        .earlier_commands
+        .iter()
+        .find(|(until, ..)| last.started < *until)
+    {
+        (program.command, program.groups) = (command.clone(), groups.clone());
+    }
+    let has_resumed = last.from_step > 0
+        || trial
+            .checkpoints
+            .iter()
+            .any(|saved| saved.attempt.without_member() < last.attempt.without_member());
+    Some(crate::arguments::command_of(
+        &program,
+        &spec,
+        &trial.parameters,
+        has_resumed.then_some("$BONFIRE_RESUME".as_ref()),
+    ))
+}

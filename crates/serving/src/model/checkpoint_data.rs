@@ -138,6 +138,32 @@ pub fn files_part(manifest: &CheckpointManifest) -> Option<&CheckpointPart> {
     manifest.parts.iter().find(|part| part.name == FILES)
 }
 
+/// The ending of the file that a program has saved, such as `.pth.tar`. Libraries choose their loader by it.
+pub async fn ending_of(client: &Client, document: &CheckpointDocument) -> Option<String> {
+    let chunk = *files_part(&manifest(client, document).await.ok()?)?
+        .chunks
+        .first()?;
+    let headers = client
+        .fleet
+        .blobs()
+        .get_range(chunk.digest, 0..chunk.bytes.min(4 << 10))
+        .await
+        .ok()?;
+    let mut archive = tar::Archive::new(&headers[..]);
+    let first = archive
+        .entries()
+        .ok()?
+        .next()?
+        .ok()
+        .filter(|entry| entry.header().entry_type().is_file())?;
+    let name = first.path().ok()?.to_str()?.to_owned();
+    let is_ending = |part: &&str| {
+        part.starts_with(char::is_alphabetic) && part.chars().all(|c| c.is_ascii_alphanumeric())
+    };
+    let endings = name.split_once('.')?.1.rsplit('.').take_while(is_ending);
+    Some(endings.fold(String::new(), |later, ending| format!(".{ending}{later}")))
+}
+
 /// Writes the file or folder that a program has saved to a path.
 ///
 /// # Errors

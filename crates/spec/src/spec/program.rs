@@ -70,6 +70,15 @@ pub struct Program {
     /// Whether metrics are read from the event files that the program writes for TensorBoard. `metrics` is then empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tensorboard: bool,
+    /// Whether its metrics are what it passes to W&B's `log`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wandb: bool,
+    /// A YAML or JSON file in the working directory, whose dotted keys get the parameters with these names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parameter_file: Option<String>,
+    /// Whether placeholders give `5.0e-6` for `5e-6`, which PyYAML takes for a text. Set for new sweeps that have such a number.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dots_exponents: bool,
     /// `None`: separate, with a warning if the program seems to need a shared one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workdir: Option<Workdir>,
@@ -120,7 +129,7 @@ impl Program {
         self.image_file = stored.image_file;
         self.image_digest.clone_from(&stored.image_digest);
         self.data_files.clone_from(&stored.data_files);
-        self.reads_in_place = stored.reads_in_place;
+        (self.reads_in_place, self.dots_exponents) = (stored.reads_in_place, stored.dots_exponents);
         if let (Some(build), Some(stored)) = (&mut self.build, &stored.build) {
             build.platform.clone_from(&stored.platform);
         }
@@ -134,7 +143,7 @@ impl Program {
 }
 
 /// Keys and groups that programs support.
-pub(super) const KEYS: [&str; 31] = [
+pub(super) const KEYS: [&str; 32] = [
     "kind",
     "version",
     "name",
@@ -146,6 +155,7 @@ pub(super) const KEYS: [&str; 31] = [
     "secrets",
     "keep",
     "metrics",
+    "parameter_file",
     "image",
     "workdir",
     "serve",
@@ -220,7 +230,18 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     build::check(root, sink);
     env::check(root, sink);
     printed::check(root, sink);
-    if let Some(program) = &spec.program {
+    if let Some(program) = &mut spec.program {
+        program.dots_exponents = root
+            .find("search")
+            .is_some_and(arguments::has_bare_exponent);
+        if program.parameter_file.as_deref().is_some_and(is_outside) {
+            let message = "must be a relative path within the working directory of the program";
+            sink.push(
+                root.position_of("parameter_file"),
+                "parameter_file",
+                message,
+            );
+        }
         check_keep(root, program, sink);
         check_checkpoint_files(root, program, sink);
         check_image(root, program, sink);

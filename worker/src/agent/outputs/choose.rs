@@ -14,11 +14,6 @@ use super::permission::Permission;
 const MB: u64 = 1_000_000;
 /// The number of files and of bytes that a beaten trial keeps.
 const USUAL: (usize, u64) = (100, 100 * MB);
-#[rustfmt::skip]
-const WEIGHTS: &[&str] = &[
-    "pt", "pth", "ckpt", "safetensors", "bin", "distcp", "onnx", "gguf", "h5", "keras", "pb", "msgpack", "mpk", "bpk", "pkl", "joblib",
-    "ubj", "cbm", "model", "weights",
-];
 const ABOVE_LIMIT: &str =
     "above the fleet's limits.output_bytes_max; what keep names has no such limit";
 const ABOVE_ALL_LIMITS: &str = "above the limit of 100,000 files and 2 TiB";
@@ -188,7 +183,7 @@ fn rank(name: &str) -> u8 {
         _ if name
             .split('.')
             .skip(1)
-            .any(|ending| WEIGHTS.contains(&ending)) =>
+            .any(|ending| bonfire_domain::outputs::WEIGHTS.contains(&ending)) =>
         {
             0
         }

@@ -1,7 +1,6 @@
 //! Starts a program: prepares its files, variables, cores and container, and connects to the other workers.
 
 mod affinity;
-mod arguments;
 pub(super) mod child;
 mod container;
 mod environment;
@@ -17,6 +16,7 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
+use bonfire_domain::arguments::command_of;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{PrintedMetrics, Program, Spec, Torchrun};
 use bonfire_launch::ports::PortClaim;
@@ -27,7 +27,6 @@ use bonfire_launch::variables::worker_variables;
 use nix::sys::signal::Signal;
 
 use self::affinity::Cores;
-use self::arguments::command_of;
 use self::child::{Child, decide_end};
 use self::container::Launcher;
 use self::environment::Environment;
@@ -120,6 +119,11 @@ pub(super) fn start(
         &trial.begin.order.parameters,
         resume.map(Path::new),
     );
+    if Torchrun::find(&program.command)
+        .is_some_and(|torchrun| !torchrun.port_arguments().is_empty())
+    {
+        eprintln!("torchrun's --master-port is left out: each trial gets a port of its own");
+    }
     let (others, launch_variables, ports) =
         joined.launch(trial, command, local.threads, &launch.folder.error);
     for (name, value) in launch_variables {

@@ -4,6 +4,7 @@ use super::super::field::{Field, get};
 use super::super::field_type::FieldType;
 
 const TENSORBOARD: &str = "tensorboard";
+const WANDB: &str = "wandb";
 
 const TEXTS: FieldType = FieldType::List {
     of: &FieldType::Text,
@@ -90,22 +91,30 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::custom(
         "metrics",
         FieldType::ScalarOrMap {
-            scalar: &FieldType::choice(&[TENSORBOARD]),
+            scalar: &FieldType::choice(&[TENSORBOARD, WANDB]),
             map: &FieldType::Map {
                 of: &FieldType::Text,
             },
         },
-        "tensorboard: the scalars in the program's event files are its metrics. A map: metrics that the program prints; for each name, a regular expression with parentheses around the number",
+        "tensorboard: the scalars in the program's event files are its metrics. wandb: the numbers that it logs to W&B. A map: metrics that the program prints; for each name, a regular expression with parentheses around the number",
         |s| match s.program.as_ref()? {
             program if program.tensorboard => get(&TENSORBOARD),
+            program if program.wandb => get(&WANDB),
             program => get(&program.metrics),
         },
         |s, v| {
             if let Some(program) = &mut s.program {
-                program.tensorboard = v == TENSORBOARD;
+                (program.tensorboard, program.wandb) = (v == TENSORBOARD, v == WANDB);
                 program.metrics = serde_json::from_value(v).unwrap_or_default();
             }
         },
+    ),
+    Field::custom(
+        "parameter_file",
+        FieldType::Text,
+        "a YAML or JSON file of the project. In the copy of each trial, a parameter such as optimizer.lr replaces the value with that dotted key",
+        |s| get(s.program.as_ref()?.parameter_file.as_ref()?),
+        accessors!(program?.parameter_file).1,
     ),
     Field::custom(
         "workdir",

@@ -132,6 +132,17 @@ fn is_plain_name(text: &str) -> bool {
             .all(|c| c.is_alphanumeric() || "_-.[]".contains(c))
 }
 
+/// Whether there is a number that JSON spells like `5e-6`.
+pub(super) fn has_bare_exponent(node: &Node) -> bool {
+    match &node.content {
+        Content::Scalar(_, text) => text
+            .parse::<f64>()
+            .is_ok_and(|number| number.is_finite() && !json!(number).to_string().contains('.')),
+        Content::List(items) => items.iter().any(has_bare_exponent),
+        Content::Map(entries) => entries.iter().any(|entry| has_bare_exponent(&entry.value)),
+    }
+}
+
 /// The position and the path of each argument, also of those in groups.
 pub(in super::super) fn places(root: &Node) -> Vec<(Pos, String)> {
     let Some(Content::List(items)) = root.find("command").map(|node| &node.content) else {

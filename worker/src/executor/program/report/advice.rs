@@ -62,11 +62,22 @@ pub fn from_files<'a>(
     let is_of_wandb = |path: &Path| path.extension().is_some_and(|end| end == "wandb");
     Some(match events {
         Some(path) if reads_events => {
-            format!("{} has no new scalars; close the writer before the program ends", path.display())
+            format!(
+                "{} has no new scalars; close the writer before the program ends",
+                path.display()
+            )
         }
-        Some(path) => format!("it has written {}; to read the scalars in such files, set metrics: tensorboard", path.display()),
-        None if written.any(is_of_wandb) => "it logs to W&B, whose files are not read; pass the same values to bonfire.log, or print them and set metrics in the spec".to_owned(),
-        None if reads_events => "it has written no event file for TensorBoard in its working directory".to_owned(),
+        Some(path) => format!(
+            "it has written {}; to read the scalars in such files, set metrics: tensorboard",
+            path.display()
+        ),
+        None if written.any(is_of_wandb) => {
+            "it logs to W&B; metrics: wandb reads the numbers that it passes to wandb.log"
+                .to_owned()
+        }
+        None if reads_events => {
+            "it has written no event file for TensorBoard in its working directory".to_owned()
+        }
         None => return None,
     })
 }

@@ -12,6 +12,19 @@ const OF_PEERS: [&str; 2] = ["closed by peer", "reset by peer"];
 /// Hydra prints this after each error.
 const HYDRA_HINT: &str = "Set the environment variable HYDRA_FULL_ERROR=1";
 
+/// A line as a terminal shows it, without colours and without the frames of Rich. `None` if nothing is left.
+pub fn as_shown(line: &str) -> Option<String> {
+    let plain = super::printed::without_colours(line);
+    let last = plain.rsplit('\r').find(|state| !state.trim().is_empty())?;
+    let is_frame = |c: char| ('\u{2500}'..='\u{257f}').contains(&c);
+    let text = if last.starts_with(is_frame) {
+        last.trim_matches(|c| is_frame(c) || c == ' ')
+    } else {
+        last
+    };
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
 /// The index of the line that says best why a program has failed: its own exception or panic, or else the last line.
 pub fn reason_line(output: &[String]) -> Option<usize> {
     let last = output.iter().rposition(|line| !line.contains(HYDRA_HINT))?;

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bonfire_domain::order::FirstEpoch;
 use bonfire_domain::spec::{Program, Spec};
+use bonfire_launch::parameter_file::ParameterFile;
 
 use super::checks::{changed_rates, parameters::Unread};
 use super::metrics::{MetricsFile, MetricsLine, Note};
@@ -39,10 +40,16 @@ impl Sources {
         let (order, is_reporter) = (&trial.begin.order, trial.is_reporter());
         let reads_events = is_reporter && program.tensorboard;
         let has_new_rate = is_reporter && changed_rates(order).next().is_some();
+        let wandb = match order.first_epoch {
+            FirstEpoch::Zero => "wandb-zero",
+            FirstEpoch::One => "wandb-one",
+            FirstEpoch::Unknown => "wandb-unknown",
+        };
         let observed = [
             ("events", reads_events),
             ("rate", has_new_rate),
             ("saves", super::hook::is_wanted(program)),
+            (wandb, is_reporter && program.wandb),
         ];
         let observed: Vec<&str> = observed
             .into_iter()
@@ -51,7 +58,15 @@ impl Sources {
         if !observed.is_empty() {
             variables.insert(OBSERVE.to_owned(), observed.join(","));
         }
-        let unread = || Unread::watch(program, sweep, &order.parameters, &folder.params);
+        let unread = || {
+            let file = program
+                .parameter_file
+                .as_ref()
+                .and_then(|name| ParameterFile::read(&folder.work.join(name)).ok());
+            let mut parameters = order.parameters.clone();
+            parameters.retain(|name, _| file.as_ref().is_none_or(|file| !file.has(name)));
+            Unread::watch(program, sweep, &parameters, &folder.params)
+        };
         let first_epoch = match reads_events {
             true => order.first_epoch,
             false => first_printed_epoch(trial, program),

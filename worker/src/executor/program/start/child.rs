@@ -14,7 +14,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 use super::container::{Launcher, Running};
-use crate::executor::program::report::exception::reason_line;
+use crate::executor::program::report::exception::{as_shown, reason_line};
 use crate::executor::program::report::log::Log;
 use crate::executor::trial::Trial;
 use crate::machine::process::memory::{has_new_oom_kill, kernel_oom_kills};
@@ -185,7 +185,8 @@ impl Child {
 
     /// Waits for the end of the output, and returns the last lines.
     pub fn finish_log(&mut self) -> Vec<String> {
-        self.log.take().map_or_else(Vec::new, Log::finish)
+        let lines = self.log.take().map_or_else(Vec::new, Log::finish);
+        Vec::from_iter(lines.iter().filter_map(|line| as_shown(line)))
     }
 }
 

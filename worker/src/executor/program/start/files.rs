@@ -5,9 +5,11 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
+use bonfire_domain::arguments::json_for_yaml;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Workdir;
 use bonfire_domain::view::{parameters_json, value_json};
+use bonfire_launch::parameter_file::ParameterFile;
 use serde_json::json;
 
 use super::environment::Environment;
@@ -96,6 +98,31 @@ impl Launch<'_> {
                 .insert("BONFIRE_FILES".to_owned(), address.clone());
         }
         self.write_parameters()?;
+        self.prepare_wandb()
+            .map_err(io_failed("write the parameters"))?;
+        // After the restore, which may have brought the file of a fork's parent.
+        if let Some(name) = self
+            .program
+            .parameter_file
+            .as_ref()
+            .filter(|_| self.owns_folder())
+        {
+            let (path, parameters) = (
+                self.folder.work.join(name),
+                parameters_json(&trial.begin.order.parameters),
+            );
+            let text = ParameterFile::read(&path).and_then(|file| file.with(&parameters));
+            let text = text.map_err(|problem| {
+                failed(
+                    Failure::Unusable,
+                    format!("parameter_file: {name} {problem}"),
+                )
+            })?;
+            // The file may be a link to that of other trials.
+            fs::remove_file(&path)
+                .and_then(|()| fs::write(&path, text))
+                .map_err(io_failed("write parameter_file"))?;
+        }
         // No program may start in a folder that is not filled yet.
         self.wait_for_all(&mut link)?;
         Ok(origin)
@@ -181,6 +208,30 @@ impl Launch<'_> {
         self.extend_plan(&mut params);
         let written = fs::write(&self.folder.params, params.to_string());
         written.map_err(io_failed("write the parameters"))
+    }
+
+    /// Passes the parameters as W&B's agent does, so that they override the defaults in `wandb.config`.
+    fn prepare_wandb(&mut self) -> io::Result<()> {
+        let mut defaults = Vec::new();
+        if self.program.wandb {
+            defaults.extend([
+                ("WANDB_MODE", "offline".to_owned()),
+                ("WANDB_ERROR_REPORTING", "false".to_owned()),
+            ]);
+        }
+        let parameters = parameters_json(&self.trial.begin.order.parameters);
+        if !parameters.is_empty() {
+            let path = self.folder.params.with_file_name("wandb.yaml");
+            let lines = parameters.iter().map(|(name, value)| {
+                format!("{}:\n  value: {}\n", json!(name), json_for_yaml(value))
+            });
+            fs::write(&path, String::from_iter(lines))?;
+            defaults.push(("WANDB_SWEEP_PARAM_PATH", path.display().to_string()));
+        }
+        for (name, value) in defaults {
+            self.variables.0.entry(name.to_owned()).or_insert(value);
+        }
+        Ok(())
     }
 
     fn wait_for_all(&self, link: &mut Option<&mut Link>) -> Result<(), AttemptEnd> {

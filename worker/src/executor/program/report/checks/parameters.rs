@@ -66,7 +66,7 @@ impl Unread {
         }
         let (names, first) = (self.names.join(", "), self.names.first()?);
         Some(format!(
-            "the program does not get {names} from search.parameters, so the search has no effect on that: add an argument such as \"--{first}={{{first}}}\" to command, or read bonfire.params (wandb.config does not have the parameters)"
+            "the program does not get {names} from search.parameters, so the search has no effect on that: add an argument such as \"--{first}={{{first}}}\" to command, set parameter_file, or read bonfire.params or wandb.config"
         ))
     }
 }

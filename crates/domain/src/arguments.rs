@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use bonfire_domain::search::{Assignment, Value};
-use bonfire_domain::spec::{
+use crate::search::{Assignment, Value};
+use crate::spec::{
     EPOCHS, Piece, Program, RESUME, SEED, Spec, Torchrun, parameter_names, pieces, prefix_of_all,
 };
-use bonfire_domain::view::value_json;
+use crate::view::value_json;
 
 /// The program and its arguments for a trial.
 ///
@@ -21,6 +21,12 @@ pub fn command_of(
 ) -> Vec<String> {
     let names = parameter_names(spec);
     let mut values = parameters.clone();
+    for value in values
+        .values_mut()
+        .filter(|value| program.dots_exponents && !matches!(value, Value::Text(_) | Value::Bool(_)))
+    {
+        *value = Value::Text(json_for_yaml(&value_json(value)));
+    }
     let provided = [
         (SEED, Some(spec.program_seed(parameters))),
         (EPOCHS, Some(Value::Int(spec.train.epochs.into()))),
@@ -36,10 +42,7 @@ pub fn command_of(
     }
     let mut command = fill_all(program, &names, &values);
     let port = Torchrun::find(&command).map_or(0..0, |torchrun| torchrun.port_arguments());
-    if !port.is_empty() {
-        eprintln!("torchrun's --master-port is left out: each trial gets a port of its own");
-        command.drain(port);
-    }
+    command.drain(port); // each trial gets a port of its own
     if spec.resources.min_workers() < spec.resources.workers {
         // With a range, torchrun would wait for more nodes by itself. It gets their number from a variable.
         let nodes = Torchrun::find(&command).map_or(0..0, |torchrun| torchrun.nodes_arguments());
@@ -97,6 +100,29 @@ fn fill(argument: &str, names: &BTreeSet<&str>, values: &Assignment) -> Option<S
     (!has_flag || !text.is_empty()).then_some(text)
 }
 
+/// JSON that PyYAML reads alike. A number with an exponent needs a dot and a sign there.
+pub fn json_for_yaml(value: &serde_json::Value) -> String {
+    let text = value.to_string();
+    match (value, text.split_once('e')) {
+        (serde_json::Value::Array(items), _) => format!(
+            "[{}]",
+            Vec::from_iter(items.iter().map(json_for_yaml)).join(",")
+        ),
+        (serde_json::Value::Number(_), Some((digits, exponent))) => {
+            let (dot, sign) = (
+                if digits.contains('.') { "" } else { ".0" },
+                if exponent.starts_with(['-', '+']) {
+                    ""
+                } else {
+                    "+"
+                },
+            );
+            format!("{digits}{dot}e{sign}{exponent}")
+        }
+        _ => text,
+    }
+}
+
 fn text_of(value: &Value) -> String {
     match value {
         Value::Text(text) => text.clone(),
@@ -115,7 +141,7 @@ mod tests {
             "kind: sweep\nversion: 1\nname: own\ncommand: [{command}]\ntrain: {{ epochs: 9 }}\nsearch:\n  objective: {{ metric: loss }}\n  \
              limit: {{ trials: 2 }}\n  parameters: {{ absent: {{ values: [true, false] }}, {parameters} }}\n"
         );
-        let spec = bonfire_domain::spec::check(text.as_bytes(), &[]).unwrap();
+        let spec = crate::spec::check(text.as_bytes(), &[]).unwrap();
         let mut values = Assignment::new();
         for parameter in spec.search.as_ref().unwrap().space.parameters() {
             if parameter.name != "absent" {
@@ -141,6 +167,18 @@ mod tests {
             parameters,
             None,
             &["-b=8", "--lr=0.00001", "a b; rm", "[1,2]"],
+        );
+    }
+
+    #[test]
+    fn exponents_are_numbers_for_pyyaml() {
+        let parameters =
+            "a: { values: [5e-6] }, b: { values: [[1e20, 2.5e-7]] }, c: { values: ['1e-9'] }";
+        check(
+            "'{*}'",
+            parameters,
+            None,
+            &["a=5.0e-6", "b=[1.0e+20,2.5e-7]", "c=1e-9"],
         );
     }
 

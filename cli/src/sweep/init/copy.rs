@@ -1,0 +1,260 @@
+//! The copy of a project in which `init` runs its command, and which of its ignored files the command has read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, FileTimes};
+use std::io;
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use bonfire_client::sweep::files::{IGNORE_FILE, is_environment, is_excluded};
+use bonfire_client::text;
+use bonfire_domain::outputs::is_credentials;
+use ignore::WalkBuilder;
+
+use super::checkpoints::looks_like_weights;
+use super::page::{Page, has_word, list};
+use super::survey::Survey;
+use crate::connect::signals::stop_token;
+
+/// As much is copied as a trial can be sent. Of the other files, the copy has links.
+const BYTES_MAX: u64 = 512 << 20;
+const FILE_BYTES_MAX: u64 = 64 << 20;
+const NAMED_MAX: usize = 20;
+
+pub(super) struct ProjectCopy {
+    pub work: PathBuf,
+    /// The size of each file of the project.
+    sizes: BTreeMap<PathBuf, u64>,
+    /// The files that no ignore file excludes.
+    sent: BTreeSet<PathBuf>,
+    /// Large weights, to which the script could write through a link.
+    pub left_out: Vec<PathBuf>,
+    made: SystemTime,
+}
+
+impl ProjectCopy {
+    /// Copies the current folder.
+    pub fn make(work: PathBuf, command: &[String]) -> io::Result<ProjectCopy> {
+        let (root, scratch) = (std::env::current_dir()?, work.parent().unwrap_or(&work));
+        let (mut sizes, mut left_out, mut room) = (BTreeMap::new(), Vec::new(), BYTES_MAX);
+        for (path, found) in walk(&root, scratch, false) {
+            if found.is_dir() {
+                fs::create_dir_all(work.join(path))?;
+            } else if found.is_file() && !path.ancestors().any(is_credentials) {
+                sizes.insert(path, found.len());
+            }
+        }
+        for entry in fs::read_dir(&root)?
+            .flatten()
+            .filter(|entry| is_environment(&entry.path()))
+        {
+            symlink(entry.path(), work.join(entry.file_name()))?;
+        }
+        let sent = BTreeSet::from_iter(
+            walk(&root, scratch, true)
+                .filter(|(_, found)| found.is_file())
+                .map(|(path, _)| path),
+        );
+        // Python resolves the link of a script, and would then work beside the original. So sources come first.
+        let mut files = Vec::from_iter(&sizes);
+        files.sort_by_cached_key(|(path, bytes)| {
+            (
+                path.extension().is_none_or(|end| end != "py"),
+                !sent.contains(*path),
+                path.components().count(),
+                **bytes,
+            )
+        });
+        for (path, &bytes) in files {
+            let (from, to) = (root.join(path), work.join(path));
+            if stop_token().is_cancelled() {
+                return Err(io::ErrorKind::Interrupted.into());
+            } else if bytes <= room.min(FILE_BYTES_MAX) {
+                room -= bytes;
+                match fs::copy(&from, &to) {
+                    Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,
+                    copied => copied?,
+                };
+                // The time of access shows reads outside Python.
+                File::open(to)?.set_times(
+                    FileTimes::new()
+                        .set_accessed(SystemTime::UNIX_EPOCH)
+                        .set_modified(from.metadata()?.modified()?),
+                )?;
+            } else if looks_like_weights(&path.to_string_lossy()) && !is_input(path, command) {
+                left_out.push(path.clone());
+            } else {
+                symlink(from, to)?;
+            }
+        }
+        Ok(ProjectCopy {
+            made: work.metadata()?.modified()?,
+            work,
+            sizes,
+            sent,
+            left_out,
+        })
+    }
+
+    /// Adds the reads and writes that no Python has noted.
+    pub fn complete(&self, survey: &mut Survey) {
+        let steps = survey
+            .written
+            .values()
+            .flat_map(|file| &file.steps)
+            .max()
+            .copied()
+            .unwrap_or(0);
+        for entry in WalkBuilder::new(&self.work)
+            .standard_filters(false)
+            .build()
+            .flatten()
+        {
+            let path = entry
+                .path()
+                .strip_prefix(&self.work)
+                .unwrap_or(entry.path());
+            let name = path.to_string_lossy().into_owned();
+            let Some(found) = entry
+                .metadata()
+                .ok()
+                .filter(|found| found.is_file() && !survey.written.contains_key(&name))
+            else {
+                continue;
+            };
+            if !self.sizes.contains_key(path) || found.modified().is_ok_and(|time| time > self.made)
+            {
+                survey.add_write(&name, steps, false, None);
+            } else if found.atime() > 0 {
+                survey.read.insert(name);
+            }
+        }
+    }
+
+    /// Writes `files`, if the script needs ignored ones.
+    pub fn describe(&self, survey: &Survey, page: &mut Page) {
+        let read = BTreeSet::from_iter(
+            survey
+                .read
+                .iter()
+                .filter(|path| !survey.written.contains_key(*path))
+                .map(Path::new),
+        );
+        let is_secret = |path: &Path| {
+            path.ancestors().any(is_credentials)
+                || path
+                    .iter()
+                    .any(|name| looks_secret(&name.to_string_lossy()))
+        };
+        // A later epoch may read other files of the same folder, but a folder with anything private is not sent whole.
+        let private = self.sizes.keys().filter(|path| {
+            is_secret(path)
+                || (!read.contains(path.as_path()) && looks_like_weights(&path.to_string_lossy()))
+        });
+        let mixed = BTreeSet::from_iter(
+            private
+                .flat_map(|path| path.ancestors().skip(1))
+                .chain([Path::new("")]),
+        );
+        let mut entries = BTreeSet::new();
+        for path in read
+            .iter()
+            .filter(|path| !self.sent.contains(**path) && self.sizes.contains_key(**path))
+        {
+            if is_secret(path) {
+                page.todo(format!("the script has read {}, which may have credentials and is not sent: use secrets", path.display()));
+            } else {
+                entries.extend(
+                    path.ancestors()
+                        .filter(|above| !mixed.contains(above))
+                        .last(),
+                );
+            }
+        }
+        let mut sizes = BTreeMap::<_, u64>::new();
+        for (path, bytes) in self.sizes.iter().filter(|(path, _)| {
+            self.sent.contains(*path) || path.ancestors().any(|above| entries.contains(above))
+        }) {
+            *sizes
+                .entry(path.iter().next().unwrap_or_default())
+                .or_default() += bytes;
+        }
+        if let Some((name, bytes)) = sizes
+            .iter()
+            .max_by_key(|(_, bytes)| **bytes)
+            .filter(|_| sizes.values().sum::<u64>() > BYTES_MAX)
+        {
+            entries.retain(|entry| !entry.starts_with(name));
+            let (name, size) = (name.display(), text::bytes(*bytes));
+            page.todo(format!("{name} has {size}, too much for files. Give the script its absolute path on a shared disk and list it in {IGNORE_FILE}, or set data.files and read $BONFIRE_DATA"));
+        }
+        if !entries.is_empty() {
+            let names = entries
+                .iter()
+                .take(NAMED_MAX)
+                .map(|path| path.to_string_lossy());
+            page.seen(
+                format!("files: {}", list([".".into()].into_iter().chain(names))),
+                "the script has read ignored files there",
+            );
+        }
+        if entries.len() > NAMED_MAX {
+            page.todo(format!(
+                "add to files {} more ignored files or folders that the script has read",
+                entries.len() - NAMED_MAX
+            ));
+        }
+    }
+}
+
+pub(super) fn looks_secret(name: &str) -> bool {
+    name.starts_with(".env")
+        || name.ends_with(".env")
+        || has_word(
+            name,
+            "secret secrets token credential credentials password passwd key keys apikey pem auth account",
+        )
+}
+
+/// Whether an option that is not about saving names the file or its folder, as one does for a pretrained model.
+fn is_input(path: &Path, command: &[String]) -> bool {
+    command.windows(2).any(|two| {
+        let (option, value) = two[1].split_once('=').unwrap_or((&two[0], &two[1]));
+        let is_named = path
+            .ancestors()
+            .take(2)
+            .any(|own| own == Path::new(value.trim_start_matches("./")));
+        is_named
+            && has_word(
+                option,
+                "name pretrained init base from teacher data dataset",
+            )
+            && !has_word(option, "out output save resume run exp")
+    })
+}
+
+/// The entries of a project by their relative paths, with what their links lead to. `scratch` may be within the project.
+fn walk(
+    root: &Path,
+    scratch: &Path,
+    ignores: bool,
+) -> impl Iterator<Item = (PathBuf, fs::Metadata)> + use<> {
+    let (mut walk, root, scratch) = (WalkBuilder::new(root), root.to_owned(), scratch.to_owned());
+    walk.standard_filters(false)
+        .follow_links(true)
+        .filter_entry(move |entry| entry.path() != scratch && !is_excluded(entry.path()));
+    if ignores {
+        let is_in_repository = root.ancestors().any(|folder| folder.join(".git").exists());
+        walk.parents(true)
+            .git_ignore(true)
+            .require_git(is_in_repository)
+            .add_custom_ignore_filename(IGNORE_FILE);
+    }
+    walk.build().flatten().filter_map(move |entry| {
+        Some((
+            entry.path().strip_prefix(&root).ok()?.to_owned(),
+            entry.metadata().ok()?,
+        ))
+    })
+}

@@ -1,0 +1,112 @@
+//! The text of a spec for a program, with comments on what was seen and on what is left to do.
+
+use std::path::Path;
+
+use bonfire_client::text;
+use bonfire_domain::spec::check;
+use serde_json::json;
+
+use crate::output::errors::Outcome;
+use crate::output::print_result;
+
+const COMMENT_CHARS_MAX: usize = 140;
+
+pub(super) struct Page {
+    text: String,
+    todo: Vec<String>,
+}
+
+impl Page {
+    pub fn new(name: &str) -> Page {
+        Page {
+            text: format!("kind: sweep\nversion: 1\nname: {}\n", quoted(name)),
+            todo: Vec::new(),
+        }
+    }
+
+    pub fn line(&mut self, line: impl AsRef<str>) {
+        self.text += &format!("{}\n", line.as_ref());
+    }
+
+    /// A line, with what it follows from.
+    pub fn seen(&mut self, line: impl AsRef<str>, evidence: &str) {
+        let evidence = Vec::from_iter(evidence.split_whitespace()).join(" ");
+        self.line(format!(
+            "{}  # {}",
+            line.as_ref(),
+            text::visible(&text::cut(&evidence, COMMENT_CHARS_MAX))
+        ));
+    }
+
+    pub fn todo(&mut self, task: impl AsRef<str>) {
+        let task = text::visible(task.as_ref());
+        self.line(format!("# TODO: {task}"));
+        self.todo.push(task);
+    }
+
+    /// Writes `tune.yaml`, or else the first free one of `tune-2.yaml` and so on.
+    pub fn write(mut self) -> Outcome {
+        for problem in check(self.text.as_bytes(), &[]).err().unwrap_or_default() {
+            self.todo(problem.to_string());
+        }
+        let mut paths = std::iter::once("tune.yaml".to_owned())
+            .chain((2..u32::MAX).map(|number| format!("tune-{number}.yaml")));
+        let path = paths
+            .find(|path| Path::new(path).symlink_metadata().is_err())
+            .unwrap_or_default();
+        super::create(&path, self.text.as_bytes())?;
+        print_result(&json!({ "spec": path, "todo": self.todo }), || {
+            let todo = if self.todo.is_empty() {
+                ""
+            } else {
+                ", and see to the lines with TODO"
+            };
+            format!(
+                "{}\nwrote {path}: check its guesses{todo}\ntest it with:  bonfire validate {path} --rehearse\nstart it with: bonfire run {path}",
+                self.text
+            )
+        })
+    }
+}
+
+/// A text as YAML, also within brackets.
+pub(super) fn quoted(text: &str) -> String {
+    let is_other_type = text.parse::<f64>().is_ok()
+        || ["", "-", "true", "false", "null", ".inf", ".nan"]
+            .contains(&text.to_lowercase().as_str());
+    if !is_other_type
+        && !text.starts_with(|c: char| c.is_ascii_digit())
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_-./=".contains(c))
+    {
+        text.to_owned()
+    } else if text.contains('\\') && !text.contains(char::is_control) {
+        format!("'{}'", text.replace('\'', "''"))
+    } else {
+        json!(text).to_string()
+    }
+}
+
+pub(super) fn list(items: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    format!(
+        "[{}]",
+        Vec::from_iter(items.into_iter().map(|item| quoted(item.as_ref()))).join(", ")
+    )
+}
+
+/// The parts of a name, in lower case and without digits.
+pub(super) fn words(name: &str) -> Vec<String> {
+    Vec::from_iter(
+        name.split(|c: char| !c.is_alphabetic())
+            .filter(|word| !word.is_empty())
+            .map(str::to_lowercase),
+    )
+}
+
+/// `wanted`: words with spaces between them.
+pub(super) fn has_word(name: &str, wanted: &str) -> bool {
+    words(name)
+        .iter()
+        .any(|word| wanted.split(' ').any(|one| one == word))
+}

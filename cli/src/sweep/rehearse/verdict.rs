@@ -1,0 +1,288 @@
+//! What the starts of a rehearsal say about a spec. No I/O.
+
+use std::collections::BTreeMap;
+
+use bonfire_client::text;
+use bonfire_domain::spec::Spec;
+use bonfire_domain::view::WarningDocument;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+const MORE_TIME: &str = "raise --time-limit, or let the script evaluate and save sooner. If it has done both, correct metrics and checkpoint.files";
+const LOAD: &str = "pass the checkpoint, as in [--resume, \"{resume}\"], and let the script load its weights, its optimiser and its epoch";
+const PASS: &str = "pass each parameter, as in \"--lr={lr}\" or with parameter_file, and check that the script does not overwrite it";
+
+/// From this checkpoint on, a worker can tell a script that begins anew from one that evaluates its checkpoint again.
+pub(super) const SAVES_TO_TELL: usize = 3;
+
+/// One start of the program.
+#[derive(Default)]
+pub(super) struct Start {
+    pub parameters: BTreeMap<String, Value>,
+    pub attempts: usize,
+    pub from_step: u64,
+    /// Of the objective.
+    pub values: Vec<f64>,
+    /// The steps and the values of its checkpoints.
+    pub saved: BTreeMap<u64, Option<f64>>,
+    pub notes: Vec<Note>,
+    /// Set if the trial has ended by itself, with the reason of a failure.
+    pub end: Option<Result<(), String>>,
+    pub is_late: bool,
+}
+
+/// From the first optimiser step of a start, or the first one after a save.
+#[derive(Deserialize)]
+pub(super) struct Note {
+    pub is_first: bool,
+    weights: Vec<f64>,
+    rates: Vec<f64>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Check {
+    name: &'static str,
+    #[serde(skip)]
+    pub title: &'static str,
+    /// `None` if it does not apply, or an earlier check has failed.
+    pub passed: Option<bool>,
+    pub seen: String,
+    pub remedy: Option<&'static str>,
+}
+
+enum Finding {
+    Passed(String),
+    Failed(String, &'static str),
+    Skipped(&'static str),
+}
+
+use Finding::{Failed, Passed, Skipped};
+
+impl Start {
+    pub fn differs_from(&self, other: &Start) -> bool {
+        self.values
+            .iter()
+            .zip(&other.values)
+            .any(|(own, other)| own.total_cmp(other).is_ne())
+    }
+
+    /// A failure of the program, or the time limit, explains best why something is missing.
+    fn lacks(&self, what: &str, remedy: &'static str) -> Finding {
+        match &self.end {
+            Some(Err(reason)) => Failed(
+                reason
+                    .split("\n(before that")
+                    .next()
+                    .unwrap_or(reason)
+                    .replace('\n', " "),
+                remedy,
+            ),
+            _ if self.is_late => Failed(format!("{what} within the time limit"), MORE_TIME),
+            _ => Failed(what.to_owned(), remedy),
+        }
+    }
+
+    fn has_failed(&self) -> bool {
+        matches!(self.end, Some(Err(_)))
+    }
+
+    fn saves(&self, has_objective: bool, remedy: &'static str) -> Finding {
+        match self
+            .saved
+            .iter()
+            .rfind(|(_, value)| value.is_some() || !has_objective)
+        {
+            Some((step, Some(value))) => {
+                Passed(format!("step {step} has {}", text::number(*value)))
+            }
+            Some((step, None)) => Passed(format!("step {step} is stored")),
+            None if self.saved.is_empty() => self.lacks("no checkpoint was stored", remedy),
+            None => self.lacks(
+                "no checkpoint has a value",
+                "let the script save when it evaluates, with no optimiser step between the two",
+            ),
+        }
+    }
+}
+
+/// `second`: the start after the kill. `other`: a trial with other parameters.
+pub(super) fn judge(
+    spec: &Spec,
+    first: &Start,
+    second: Option<&Start>,
+    other: Option<&Start>,
+    warnings: &[WarningDocument],
+) -> Vec<Check> {
+    let (metric, warned) = (&spec.objective.metric, |topic: &str| {
+        warnings
+            .iter()
+            .find(|one| one.topic == topic)
+            .map(|one| one.text.clone())
+    });
+    let has_objective = !metric.is_empty();
+    let objective = match first.values.last() {
+        _ if !has_objective => Skipped("the spec has no objective"),
+        Some(value) => match warned("bar-value").or_else(|| warned("single-value")) {
+            Some(text) => Failed(text, "print or log the objective after each validation"),
+            None => Passed(format!("{metric} was {}", text::number(*value))),
+        },
+        None => first.lacks(&format!("no value of {metric} was found"), "correct command, metrics or search.objective. A trial gets only the files and the variables that files and env name"),
+    };
+    let checkpoint = match has_objective && first.values.is_empty() {
+        true => Skipped("there is no value"),
+        false => first.saves(
+            has_objective,
+            "let the script save, and name its files in checkpoint.files",
+        ),
+    };
+    let continues = match (second, warned("begins-anew")) {
+        (None, _) if !matches!(checkpoint, Passed(_)) => Skipped("there is no such checkpoint"),
+        (None, _) => first.lacks(
+            "the program ended before it could be killed",
+            "let it save at least four times, over some seconds",
+        ),
+        (Some(_), Some(text)) => Failed(text, LOAD),
+        (Some(second), None) => continues(first, second),
+    };
+    let later = match second.filter(|_| matches!(continues, Passed(_))) {
+        Some(second) => second.saves(
+            has_objective,
+            "let checkpoint.files also match the path to which the script saves after a restart",
+        ),
+        None => Skipped("the script has not continued"),
+    };
+    let parameters = match (
+        other.filter(|other| other.attempts > 0 && other.parameters != first.parameters),
+        warned("unused-parameter"),
+    ) {
+        (_, Some(text)) => Failed(text, PASS),
+        (Some(other), None) => differs(first, other),
+        (None, None) => Skipped("there are no two trials to compare"),
+    };
+    let all = [
+        ("objective", "the objective is read", objective),
+        ("checkpoint", "a checkpoint has its value", checkpoint),
+        ("continues", "the script continues", continues),
+        ("later_saves", "later saves arrive", later),
+        (
+            "parameters",
+            "other parameters give other values",
+            parameters,
+        ),
+    ];
+    Vec::from_iter(all.map(|(name, title, finding)| {
+        let (passed, seen, remedy) = match finding {
+            Passed(seen) => (Some(true), seen, None),
+            Failed(seen, remedy) => (Some(false), seen, Some(remedy)),
+            Skipped(reason) => (None, reason.to_owned(), None),
+        };
+        Check {
+            name,
+            title,
+            passed,
+            seen,
+            remedy,
+        }
+    }))
+}
+
+fn continues(first: &Start, second: &Start) -> Finding {
+    // A further attempt has fallen back to an earlier checkpoint.
+    if second.has_failed() || second.attempts > first.attempts + 1 {
+        return second.lacks("the script has failed on its newest checkpoint", "correct the option that resumes, or add what the script misses to checkpoint.files or env");
+    }
+    if second.values.is_empty() && second.saved.is_empty() {
+        return second.lacks(
+            "nothing was reported after the restart",
+            "let the script train for longer, and go on with the epoch after its checkpoint",
+        );
+    }
+    let distance = |one: &Note, other: &Note| {
+        one.weights
+            .iter()
+            .zip(&other.weights)
+            .map(|(a, b)| (a - b).abs())
+            .sum::<f64>()
+    };
+    let from = format!("from step {}", second.from_step);
+    if let (Some((initial, saved)), Some(resumed)) =
+        (first.notes.split_first(), second.notes.first())
+    {
+        // How far the restart is from a saved state, as a share of the way from the initial weights to that state. Scripts may save
+        // fewer digits, or a moving average.
+        let comparable = saved.iter().filter(|saved| {
+            saved.weights.len() == resumed.weights.len() && distance(initial, saved) > 0.0
+        });
+        match comparable
+            .map(|saved| distance(resumed, saved) / distance(initial, saved))
+            .min_by(f64::total_cmp)
+        {
+            Some(0.0) => return Passed(format!("{from}, with the saved weights")),
+            Some(..0.9) => return Passed(format!("{from}, with nearly the saved weights")),
+            Some(_) => {
+                return Failed(
+                    "after the restart, the optimiser does not have the saved weights".to_owned(),
+                    LOAD,
+                );
+            }
+            None => {}
+        }
+    }
+    if !second.values.is_empty() && !second.differs_from(first) {
+        return Failed(
+            "after the restart, the values of the first epochs come again".to_owned(),
+            LOAD,
+        );
+    }
+    if first.saved.len() < SAVES_TO_TELL {
+        return Failed("its weights were not seen, and its values cannot show that before the third checkpoint".to_owned(), MORE_TIME);
+    }
+    Passed(format!(
+        "{from}, to judge by its values; its weights were not seen"
+    ))
+}
+
+fn differs(first: &Start, other: &Start) -> Finding {
+    let shown = text::parameters(&other.parameters);
+    let is_rate = |name: &str| {
+        ["lr", "lr0", "learningrate"].contains(
+            &name
+                .rsplit('.')
+                .next()
+                .unwrap_or(name)
+                .replace(['_', '-'], "")
+                .as_str(),
+        )
+    };
+    let has_new_rate = other
+        .parameters
+        .iter()
+        .any(|(name, value)| is_rate(name) && first.parameters.get(name) != Some(value));
+    // Without a seed, values differ anyway. A warm-up may begin with the same rate in all trials, but then that rate changes.
+    let is_constant = first.notes.len() > 1
+        && first
+            .notes
+            .iter()
+            .chain(&other.notes)
+            .all(|note| note.rates == first.notes[0].rates);
+    match other.values.last() {
+        None => other.lacks(
+            &format!("{shown} has given no value"),
+            "narrow the ranges in search.parameters to what the script can train",
+        ),
+        Some(_) if has_new_rate && is_constant && !other.notes.is_empty() => Failed(
+            format!("with {shown}, the optimiser has the same learning rate as before"),
+            PASS,
+        ),
+        Some(value) if other.differs_from(first) => {
+            Passed(format!("{shown} gives {}", text::number(*value)))
+        }
+        Some(_) => Failed(
+            format!(
+                "{shown} gives the same values as {}",
+                text::parameters(&first.parameters)
+            ),
+            PASS,
+        ),
+    }
+}
