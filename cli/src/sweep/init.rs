@@ -7,6 +7,7 @@ mod metrics;
 mod options;
 mod page;
 mod survey;
+mod views;
 mod wandb;
 
 use std::fs::File;

@@ -203,7 +203,8 @@ impl Stage<'_> {
                 .await;
             other = Some(
                 self.watch(1, None, |start| {
-                    start.differs_from(&first) || start.values.len() >= first.values.len()
+                    start.differs_from(&first)
+                        || (start.values.len() >= first.values.len() && start.has_moved())
                 })
                 .await?,
             );

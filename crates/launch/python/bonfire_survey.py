@@ -49,7 +49,7 @@ def _write(file: Any, is_weights: bool = False, is_emptied: bool = True, source:
     path = os.path.abspath(os.fsdecode(file if isinstance(file, (str, bytes, os.PathLike)) else file.name))
     if path == f"{_FOLDER}/notes":
         return
-    # Large files are links to the originals, which must stay as they are.
+    # Large files are links to read-only views.
     if not source and path.startswith(_WORK) and os.path.islink(path):
         original = os.path.realpath(path)
         if not original.startswith(_WORK) and os.path.isfile(original):
@@ -158,9 +158,16 @@ def _read_variable(read: Any, variables: Any, name: Any) -> Any:
     return value
 
 
+def _tell_variables(prefix: str) -> None:
+    for name in os.environ:
+        if name.startswith(prefix):
+            _tell_once("variable", name)
+
+
 def _settings(way: str, settings: Any) -> None:
     for name, value in _flat(settings):
-        if (way, name) not in _known:
+        # W&B takes a dotted name for a setting of its own, which the script would not read.
+        if (way, name) not in _known and (way != "wandb" or name in settings):
             _known.add((way, name))
             _option(name, value, way, [name])
 
@@ -204,4 +211,6 @@ bonfire_wandb.on_log(lambda values, _: _log("wandb", values))
 bonfire_wandb.on_read(lambda settings: _settings("wandb", settings))
 around("argparse", "ArgumentParser.parse_known_args", _parse)
 around("os", "_Environ.__getitem__", _read_variable)
+# PyTorch reads some of its variables only when it loads a checkpoint, or outside Python.
+after_import("torch", lambda _: _tell_variables("TORCH_"))
 sys.addaudithook(_on_audit)

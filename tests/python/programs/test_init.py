@@ -103,6 +103,20 @@ def test_the_pattern_finds_the_values_of_the_validation(text, goal):
     assert ([one[1] for one in found if one], objective["goal"]) == (["0.15", "0.25", "0.35"], goal)
 
 
+def test_a_file_that_overrides_the_options_gets_the_parameters():
+    write({"c.json": '{"lr": 0.5, "weight_decay": 0.2}'})
+    spec, _ = init_script("""
+import argparse, json, bonfire_survey
+parser = argparse.ArgumentParser()
+for name in ["--lr", "--weight_decay"]: parser.add_argument(name, type=float, default=0.1)
+settings = vars(parser.parse_args()) | json.load(open("c.json"))
+bonfire_survey._step(lambda: settings["lr"])
+print("val_r2 0.1\\nval_r2 0.2")
+""")
+    assert (spec["parameter_file"], spec["search"]["start"]) == ("c.json", [{"lr": 0.5, "weight_decay": 0.2}])
+    assert spec["search"]["objective"]["goal"] == "maximize"
+
+
 def test_the_project_stays_as_it_is_and_its_credentials_stay_here():
     ignored = ["data/a", "data/api_key.txt", "large.dat", "last.pt", ".env"]
     write(dict.fromkeys([*ignored, "tune.yaml"], "mine") | {".gitignore": "\n".join(ignored)})
@@ -112,7 +126,7 @@ def test_the_project_stays_as_it_is_and_its_credentials_stay_here():
 import os, subprocess, time
 open("data/a"), open("data/api_key.txt")
 assert open("large.dat").read(4) == "mine" and not os.path.exists(".env")
-open("large.dat", "w"); os.system("echo > last.pt")
+assert os.system("echo > large.dat") and os.system("echo > last.pt"); open("large.dat", "w")
 sleeper = subprocess.Popen(["sleep", "600"], start_new_session=True)
 while True: print("val_loss", sleeper.pid); open("last.pt", "w"); time.sleep(0.05)
 """)

@@ -1,5 +1,6 @@
 //! `init -- COMMAND`: runs a command in a copy of the project, and writes down what the run has shown.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
@@ -35,11 +36,11 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
     let mut signals = Signals::watch()?;
     warn_always(ABSOLUTE_PATHS);
     let scratch = Scratch::new(MARK)?;
-    let copy = ProjectCopy::make(scratch.path.join("work"), command)
+    let copy = ProjectCopy::make(scratch.path.join("work"))
         .map_err(|error| Error::failed(format!("cannot copy this folder: {error}")))?;
     if let Some(first) = copy.left_out.first() {
         note(&format!(
-            "the copy lacks large weights, such as {}; if the script needs them, give it their absolute path",
+            "the copy lacks large files, such as {}, because `unshare` cannot make read-only views here; give the script their absolute paths",
             first.display()
         ));
     }
@@ -47,7 +48,13 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
         "running the command until it has evaluated and saved twice, for at most {}; Ctrl-C ends it sooner",
         text::seconds(limit.as_secs_f64())
     ));
-    let observed = observe(command, &scratch.path, limit, &mut signals).await;
+    let words = Vec::from_iter(
+        copy.launcher
+            .iter()
+            .cloned()
+            .chain(command.iter().map(OsString::from)),
+    );
+    let observed = observe(&words, &scratch.path, limit, &mut signals).await;
     let (mut survey, status) =
         observed.map_err(|error| Error::invalid(format!("cannot run {}: {error}", command[0])))?;
     scratch.kill_all();
@@ -62,10 +69,16 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
         );
         if found.first().is_none_or(|objective| objective.count < 2) {
             return Err(Error::failed(problem).hint(
-                "make it run by hand first; like a trial, the copy has neither .git nor .env",
+                "make it run by hand first; like a trial, the copy has neither .git nor .env, and files beyond 512 MiB are read-only",
             ));
         }
         page.todo(problem);
+    }
+    if let Some(old) = survey.read.iter().find(|path| {
+        checkpoints::looks_like_weights(path)
+            && (saved.is_empty() || survey.written.contains_key(*path))
+    }) {
+        page.todo(format!("the script has read {old}. If that file is from an earlier run, move it away and run init again"));
     }
     add_settings_of_files(&mut survey);
     let source = String::from_iter(
@@ -104,7 +117,7 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
 
 /// Also returns how the command has ended, if it has.
 async fn observe(
-    command: &[String],
+    command: &[OsString],
     scratch: &Path,
     limit: Duration,
     signals: &mut Signals,
@@ -120,7 +133,7 @@ async fn observe(
             .open(scratch.join(name))
     };
     let (output, _) = (create("output")?, create("notes")?);
-    let mut child = variables.command(&command[0]);
+    let mut child = variables.command(&command[0].to_string_lossy());
     child
         .args(&command[1..])
         .current_dir(&work)

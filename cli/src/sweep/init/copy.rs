@@ -17,9 +17,8 @@ use super::page::{Page, has_word, list};
 use super::survey::Survey;
 use crate::connect::signals::stop_token;
 
-/// As much is copied as a trial can be sent. Of the other files, the copy has links.
+/// As much is copied as a trial can be sent. Of the other files, the copy has read-only views.
 const BYTES_MAX: u64 = 512 << 20;
-const FILE_BYTES_MAX: u64 = 64 << 20;
 const NAMED_MAX: usize = 20;
 
 pub(super) struct ProjectCopy {
@@ -28,14 +27,16 @@ pub(super) struct ProjectCopy {
     sizes: BTreeMap<PathBuf, u64>,
     /// The files that no ignore file excludes.
     sent: BTreeSet<PathBuf>,
-    /// Large weights, to which the script could write through a link.
+    /// The files that are neither copied nor viewed.
     pub left_out: Vec<PathBuf>,
+    /// The words before the command, which make the views.
+    pub launcher: Vec<std::ffi::OsString>,
     made: SystemTime,
 }
 
 impl ProjectCopy {
     /// Copies the current folder.
-    pub fn make(work: PathBuf, command: &[String]) -> io::Result<ProjectCopy> {
+    pub fn make(work: PathBuf) -> io::Result<ProjectCopy> {
         let (root, scratch) = (std::env::current_dir()?, work.parent().unwrap_or(&work));
         let (mut sizes, mut left_out, mut room) = (BTreeMap::new(), Vec::new(), BYTES_MAX);
         for (path, found) in walk(&root, scratch, false) {
@@ -70,7 +71,7 @@ impl ProjectCopy {
             let (from, to) = (root.join(path), work.join(path));
             if stop_token().is_cancelled() {
                 return Err(io::ErrorKind::Interrupted.into());
-            } else if bytes <= room.min(FILE_BYTES_MAX) {
+            } else if bytes <= room {
                 room -= bytes;
                 match fs::copy(&from, &to) {
                     Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,
@@ -82,13 +83,18 @@ impl ProjectCopy {
                         .set_accessed(SystemTime::UNIX_EPOCH)
                         .set_modified(from.metadata()?.modified()?),
                 )?;
-            } else if looks_like_weights(&path.to_string_lossy()) && !is_input(path, command) {
-                left_out.push(path.clone());
             } else {
-                symlink(from, to)?;
+                left_out.push(path.clone());
             }
         }
+        let mut launcher = Vec::new();
+        if !left_out.is_empty()
+            && let Some(words) = super::views::link(&left_out, &work)?
+        {
+            (launcher, left_out) = (words, Vec::new());
+        }
         Ok(ProjectCopy {
+            launcher,
             made: work.metadata()?.modified()?,
             work,
             sizes,
@@ -138,7 +144,7 @@ impl ProjectCopy {
             survey
                 .read
                 .iter()
-                .filter(|path| !survey.written.contains_key(*path))
+                .filter(|path| !(survey.written.contains_key(*path) && looks_like_weights(path)))
                 .map(Path::new),
         );
         let is_secret = |path: &Path| {
@@ -215,23 +221,6 @@ pub(super) fn looks_secret(name: &str) -> bool {
             name,
             "secret secrets token credential credentials password passwd key keys apikey pem auth account",
         )
-}
-
-/// Whether an option that is not about saving names the file or its folder, as one does for a pretrained model.
-fn is_input(path: &Path, command: &[String]) -> bool {
-    command.windows(2).any(|two| {
-        let (option, value) = two[1].split_once('=').unwrap_or((&two[0], &two[1]));
-        let is_named = path
-            .ancestors()
-            .take(2)
-            .any(|own| own == Path::new(value.trim_start_matches("./")));
-        is_named
-            && has_word(
-                option,
-                "name pretrained init base from teacher data dataset",
-            )
-            && !has_word(option, "out output save resume run exp")
-    })
 }
 
 /// The entries of a project by their relative paths, with what their links lead to. `scratch` may be within the project.

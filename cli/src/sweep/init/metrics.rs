@@ -12,7 +12,7 @@ const NUMBER: &str = r"([-+\d.eE]+)";
 const VALIDATION: &str = "val valid validation validate eval evaluation dev";
 const TO_MINIMIZE: &str = "loss nll perplexity ppl error err mse rmse mae wer cer fid bpc";
 const TO_MAXIMIZE: &str =
-    "accuracy acc top prec map auc auroc f iou miou dice bleu rouge psnr score reward return";
+    "accuracy acc top prec map auc auroc f r iou miou dice bleu rouge psnr score reward return";
 const OTHERS_MAX: usize = 3;
 
 /// A label, what stands between it and its number, the number, and a mean in brackets after it.

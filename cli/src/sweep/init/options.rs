@@ -54,11 +54,21 @@ impl Options {
             settings.retain(|one| one.way != Way::Found);
         }
         settings.extend(written_in(command));
+        // If only a file has the rate that the optimiser got, that file overrides the options.
+        let rate_in = |is_file| {
+            find(&settings, RATE, |one| {
+                (one.way == Way::File) == is_file
+                    && survey.rate.is_some()
+                    && one.value.as_f64() == survey.rate
+            })
+        };
+        let file_wins = rate_in(true).is_some() && rate_in(false).is_none();
         for names in USUAL {
-            if let Some(setting) = find(&settings, names, |one| {
+            let in_file = find(&settings, names, |one| file_wins && one.way == Way::File);
+            if let Some(setting) = in_file.or(find(&settings, names, |one| {
                 one.way != Way::Switch
                     && (one.value.is_number() || (names == RATE && one.way == Way::Option))
-            }) {
+            })) {
                 options.add(setting, names, survey.rate);
             }
         }

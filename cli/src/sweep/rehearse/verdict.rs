@@ -66,6 +66,12 @@ impl Start {
             .any(|(own, other)| own.total_cmp(other).is_ne())
     }
 
+    pub fn has_moved(&self) -> bool {
+        self.values
+            .windows(2)
+            .any(|two| two[0].total_cmp(&two[1]).is_ne())
+    }
+
     /// A failure of the program, or the time limit, explains best why something is missing.
     fn lacks(&self, what: &str, remedy: &'static str) -> Finding {
         match &self.end {
@@ -234,6 +240,19 @@ fn continues(first: &Start, second: &Start) -> Finding {
             LOAD,
         );
     }
+    // Without a seed, a script that begins anew only comes near its first value. That shows if the curve has had one direction.
+    if let ([initial, next, _, ..], [resumed, ..]) = (&first.values[..], &second.values[..])
+        && (first.values.is_sorted() || first.values.iter().rev().is_sorted())
+        && (resumed - initial).abs() < (next - initial).abs() / 2.0
+    {
+        return Failed(
+            format!(
+                "after the restart, the value is {}, nearly as in the first epoch",
+                text::number(*resumed)
+            ),
+            LOAD,
+        );
+    }
     if first.saved.len() < SAVES_TO_TELL {
         return Failed("its weights were not seen, and its values cannot show that before the third checkpoint".to_owned(), MORE_TIME);
     }
@@ -276,6 +295,21 @@ fn differs(first: &Start, other: &Start) -> Finding {
         ),
         Some(value) if other.differs_from(first) => {
             Passed(format!("{shown} gives {}", text::number(*value)))
+        }
+        // A metric such as mAP can be 0 in all the epochs that the first start has trained.
+        Some(value)
+            if !first.has_moved()
+                && other.has_moved()
+                && first
+                    .notes
+                    .first()
+                    .zip(other.notes.first())
+                    .is_some_and(|(a, b)| a.rates != b.rates) =>
+        {
+            Passed(format!(
+                "{shown} gives the optimiser another learning rate, and later {}",
+                text::number(*value)
+            ))
         }
         Some(_) => Failed(
             format!(
