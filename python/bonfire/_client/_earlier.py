@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from ._command import NOT_FOUND, to_json
 from ._running import Document, Run
+from ._space import Literals, Space
 
 Spec = dict[str, Any]
 TAG = "bonfire.call"
@@ -42,18 +43,19 @@ class Record(NamedTuple):
     """The folder with its large variables; see `_stored.py`."""
     inputs: dict[str, int] | None = None
     """The times of the files that the function may read, but that are not sent."""
+    literals: Literals | None = None
 
     @staticmethod
     def of(sweep: Document) -> Record | None:
         """None for sweeps of a spec, and those of versions before 0.3.0."""
         try:
             found = json.loads(sweep["tags"][TAG])
-            return Record(*(found[field] for field in Record._fields))
+            return Record(**{key: found[key] for key in Record._fields if key in found})
         except (KeyError, TypeError, ValueError):
             return None
 
     @staticmethod
-    def new(sent: Mapping[str, str], spec: Spec, groups: list[str]) -> Record:
+    def new(sent: Mapping[str, str], spec: Spec, described: Space) -> Record:
         space = spec["search"]["parameters"]
         parts = {f"the space of {name}": digest(space[name]) for name in space}
         parts.update((f"the setting {key}", digest(v)) for key, v in _settings(spec))
@@ -64,14 +66,21 @@ class Record(NamedTuple):
             listed[_PARTS_MAX:] = [("a further file or variable", digest(rest))]
         steered = [path for path in _STEERING if _get(spec, path) is not None]
         short = {name: text[:8] for name, text in listed}
+        epochs = json.loads(to_json(_get(spec, "train.epochs")))
         return Record(
-            short, groups, steered, json.loads(to_json(_get(spec, "train.epochs")))
+            short, described.groups, steered, epochs, literals=described.literals()
         )
 
     def add_to(self, spec: Spec) -> Spec:
         copy: Spec = json.loads(to_json(spec))
         tags = copy.setdefault("tracking", {}).setdefault("tags", {})
-        tags[TAG] = json.dumps(self._asdict(), separators=(",", ":"), sort_keys=True)
+        # A sweep only continues with the very same tag, and version 0.3.0 wrote fewer fields.
+        fields = {
+            k: v
+            for k, v in self._asdict().items()
+            if v is not None or k in ("epochs", "inputs")
+        }
+        tags[TAG] = json.dumps(fields, separators=(",", ":"), sort_keys=True)
         for path in self.steered:
             if path in _STEERING and _get(copy, path) is None:
                 *above, key = path.split(".")

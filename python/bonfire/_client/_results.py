@@ -295,7 +295,8 @@ class Sweep:
     def _converted(self) -> dict[str, Any]:
         """The parameters of a trial are the arguments of the function."""
         document, record = self._document, Record.of(self._document)
-        choices, groups = self._choices or {}, record.groups if record else []
+        choices = self._choices or _summary.stored_choices(document)
+        groups = record.groups if record else []
 
         def convert(trial: dict[str, Any]) -> dict[str, Any]:
             arguments = arguments_of(trial["parameters"], choices, groups)
@@ -365,7 +366,8 @@ class Sweep:
             hint = f"... sweep.log({trial['number']}) has all"
             lines = [hint, *lines[-_LOG_LINES_MAX:]]
         # The log lacks the reason if the trial was killed from outside, as for its memory.
-        reason = trial["reason"] or ""
+        reason = _summary.reason_of(trial, self._document)
+        lines = [reason if line == trial["reason"] else line for line in lines]
         if reason.partition("\n")[0] not in lines:
             lines.append(reason)
         return "\n".join([f"{trial['trial']} with {trial['parameters']}:", *lines])
@@ -443,7 +445,10 @@ def load(
     named = [row for row in rows if row["sweep"].rsplit("-", 1)[0] == name]
     if named and name not in (row["sweep"] for row in rows):
         name = _newest_own(connection, named)
-    return Sweep(connection, connection.read("sweep", "show", name))
+    document = connection.read("sweep", "show", name)
+    if doubt := _summary.doubt_of_choices(document):
+        Progress(quiet=False).warn(f"warning: {doubt}")
+    return Sweep(connection, document)
 
 
 def _newest_own(connection: Connection, rows: list[Document]) -> str:

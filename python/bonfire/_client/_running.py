@@ -167,10 +167,17 @@ class Run:
 
     def _render(self, message: Message) -> str:
         """Leaves out the lines and columns of a hidden spec."""
-        problems = [
-            f"{one['key']}: {one['text']}" if one["key"] else one["text"]
-            for one in message.get("problems", ())
-        ]
+        problems = list(map(_for_function, message.get("problems", ())))
         if problems and self._hides_spec:
             message = {**message, "text": "\n".join(problems), "details": ""}
         return render(message)
+
+
+def _for_function(problem: Message) -> str:
+    key, text = problem["key"], str(problem["text"])
+    if key == "search.scheduler.kind" and "scheduler.pause" in text:
+        return (
+            "this scheduler pauses trials; use bonfire.save and bonfire.resume in the function, "
+            'and pass scheduler={"kind": ..., "pause": True}, or choose auto, asha, median or plateau'
+        )
+    return f"{key}: {text}" if key else text

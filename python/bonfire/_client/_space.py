@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import ast
 import math
 import operator
+import re
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,6 +16,9 @@ from .._runtime._names import keep_pickled_names
 
 Choices = dict[str, dict[tuple[bool, Any], Any]]
 """For each list in a space: the objects by their labels in the spec."""
+Literals = dict[str, dict[str, str]]
+"""For each list with objects: the Python source of the choices whose labels `literal` would misread; "" if they have none."""
+_SOURCE_CHARACTERS_MAX = 1_000
 _KEYS_OF_CHOICES = {"values", "when", "ordered", "distance", "log", "step"}
 
 
@@ -67,6 +73,31 @@ class Space:
                 found[name] = value
         return found
 
+    def conditional(self) -> list[str]:
+        """The parameters that some trials lack."""
+
+        def can_fail(name: str, wanted: Any) -> bool:
+            wanted = wanted if isinstance(wanted, (list, tuple)) else [wanted]
+            labels = self.parameters.get(name, {}).get("values", [None])
+            return any(label not in wanted for label in labels)
+
+        return [
+            name
+            for name, entry in self.parameters.items()
+            if isinstance(entry.get("when"), Mapping)
+            and any(can_fail(*pair) for pair in entry["when"].items())
+        ]
+
+    def literals(self) -> Literals:
+        """What `load` needs to turn labels into choices without a pickle."""
+        found: Literals = {}
+        for name, labelled in self.choices.items():
+            texts = {k: v for (_, k), v in labelled.items() if isinstance(k, str)}
+            if any(label is not value for label, value in texts.items()):
+                sources = {label: _source(value) for label, value in texts.items()}
+                found[name] = {k: v for k, v in sources.items() if v != _source_in(k)}
+        return found
+
     def _has(self, name: str) -> bool:
         return any(f"{one}.".startswith(f"{name}.") for one in self.parameters)
 
@@ -105,6 +136,32 @@ def arguments_of(
     for name in flat.keys() & choices.keys():
         flat[name] = choices[name].get(choice_key(flat[name]), flat[name])
     return nest(flat, paths_of(flat, groups))
+
+
+def literal(label: str, sources: Mapping[str, str]) -> Any:
+    """The choice with this label. Raises ValueError if it is an object such as a class."""
+    return _evaluate(sources.get(label, _source_in(label)))
+
+
+def _source(value: Any) -> str:
+    text = repr(value)
+    with suppress(ValueError):
+        if len(text) <= _SOURCE_CHARACTERS_MAX and _is_equal(_evaluate(text), value):
+            return text
+    return ""
+
+
+def _source_in(label: str) -> str:
+    with suppress(ValueError):
+        return repr(_evaluate(re.sub(r" #\d+$", "", label)))
+    return ""
+
+
+def _evaluate(source: str) -> Any:
+    try:
+        return float(source) if source in ("inf", "-inf") else ast.literal_eval(source)
+    except (SyntaxError, TypeError):
+        raise ValueError(f"{source} is no literal") from None
 
 
 def _is_nested(entry: object) -> bool:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from ._earlier import Record
 from ._progress import Progress
 from ._running import Document
+from ._space import Choices, literal
 
 _ROWS_SHOWN = 10
 
@@ -26,6 +28,47 @@ def doubt_of_best(document: Document) -> str | None:
         f"the best trial, {best['trial']}, was stopped before it returned, so it has its last logged value; "
         f"the best returned value is {other['value']:.6g}, of {other['trial']}"
     )
+
+
+def stored_choices(document: Document) -> Choices:
+    """The choices of the trials, as far as the record of the call can restore them."""
+    record = Record.of(document)
+    literals = (record.literals if record else None) or {}
+    found: Choices = {name: {} for name in literals}
+    for name, label in _labels(document):
+        with suppress(KeyError, ValueError):
+            found[name][False, label] = literal(label, literals[name])
+    return found
+
+
+def doubt_of_choices(document: Document) -> str | None:
+    """Names the parameters in which a string stands for an object."""
+    record, choices, lost = Record.of(document), stored_choices(document), {}
+    for name, label in _labels(document):
+        if name in choices and (False, label) not in choices[name]:
+            lost[name] = label
+        # Version 0.3.0 has not recorded whether "None" was a string.
+        elif record and record.literals is None:
+            with suppress(ValueError):
+                literal(label, {})
+                lost[name] = label
+    if not lost:
+        return None
+    shown = ", ".join(f"{name}={label!r}" for name, label in lost.items())
+    return f"load gives some choices as strings, such as {shown}; the same call of tune gives the objects"
+
+
+def _labels(document: Document) -> list[tuple[str, str]]:
+    pairs = (p for trial in document["trials"] for p in trial["parameters"].items())
+    return sorted({pair for pair in pairs if isinstance(pair[1], str)})
+
+
+def reason_of(trial: Document, sweep: Document) -> str:
+    """Why a trial has failed. Workers take a function for a program that reports metrics."""
+    reason: str = trial["reason"] or ""
+    if Record.of(sweep) and f"{sweep['objective']['metric']} (always NaN" in reason:
+        return "the function returned NaN or infinity"
+    return reason
 
 
 def rows(document: Document) -> list[list[str]]:

@@ -22,6 +22,10 @@ _WRITES = re.compile(r"""["'][wax][bt]?["']|\.write|save|dump\(|\.to_\w+\(""")
 _LISTS_FOLDERS = {"glob", "iglob", "rglob", "listdir", "scandir", "iterdir", "walk"}
 _ADDS = ("append", "extend", "add")
 _PROBES = {"exists", "isfile", "is_file"}
+IGNORED_RETURN = (
+    "the function yields, so its best yielded value counts, and what it returns does not count; "
+    "to rank trials by the returned value, such as a mean of folds, replace each yield with bonfire.log(value=...)"
+)
 
 
 def returns_value(code: CodeType | None) -> bool:
@@ -189,6 +193,21 @@ def missing_files(
         if "load_dotenv" in names and (folder / ".env").exists():
             name = os.path.relpath(folder / ".env")
             yield f'{name} is never sent; pass its variables with spec={{"secrets": [...]}}'
+
+
+def missing_folders(
+    texts: set[str], names: set[str], code: str, layout: Layout
+) -> Iterator[str]:
+    """Folders with files, into which the function may write. An empty copy could pass for an empty dataset."""
+    if names & {"mkdir", "makedirs"} or not _WRITES.search(code):
+        return
+    relative = (text for text in texts if not os.path.isabs(text))
+    for folder in layout.unsent_folders(relative)[:_NAMED_MAX]:
+        name = os.path.relpath(folder)
+        yield (
+            f"trials do not get the folder {name}; to write there, "
+            f"call os.makedirs({name!r}, exist_ok=True) inside the function"
+        )
 
 
 def is_output(name: str, code: str) -> bool:

@@ -72,6 +72,7 @@ def pack(
             'a trial has called bonfire.tune; put the call below if __name__ == "__main__":'
         )
     needs = Needs(function, choices, Layout(files))
+    needs.layout.add_empty_folders(needs.texts)
     own = folder / FOLDER
     _link_code(own)
     listed, plan = needs.layout.link(folder, FOLDER)
@@ -183,4 +184,12 @@ def _count_returned(
     else:
         logged = "renamed" if scheduler == "none" else "compete"
     settings = {"search.objective.value": "last"} if logged == "precede" else {}
-    return {"logged": logged, "goals": goals}, settings
+    unit = search.get("scheduler", {}).get("unit", "epoch")
+    # Values that MLflow, a callback or a pattern reports may not pass the runner.
+    has_other_source = needs.names & _LOGGERS or "metrics" in content
+    is_judged = scheduler not in ("none", "wilcoxon") and not has_other_source
+    return {
+        "logged": logged,
+        "goals": goals,
+        "unit": unit if is_judged else None,
+    }, settings

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shutil
 import sys
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -44,6 +46,25 @@ class Layout:
                 )
                 self.modules[name] = sorted(files)
                 self._places.append(path)
+
+    def add_empty_folders(self, texts: Iterable[str]) -> None:
+        """A script often makes the folder for its results before it calls `tune`."""
+        for folder in self.unsent_folders(texts):
+            below: set[Path] = set()
+            with suppress(OSError):
+                if not any(walk(folder, below)):
+                    self.folders |= below
+
+    def unsent_folders(self, texts: Iterable[str]) -> list[Path]:
+        """The folders of the project that these paths or formats lead into, and that trials lack."""
+        starts = {re.split("[{%]", text)[0] for text in texts}
+        names = filter(os.path.isdir, starts | set(map(os.path.dirname, starts)))
+        own = (
+            n for n in names if not os.path.isabs(n) or self.folder in Path(n).parents
+        )
+        folders = {self.folder, *self.folders, *(path.parent for path in self.sent())}
+        present = folders.union(*(folder.parents for folder in folders))
+        return sorted({Path(os.path.abspath(name)) for name in own} - present)
 
     def sent(self) -> set[Path]:
         return self.files.union(*self.modules.values())
@@ -107,7 +128,9 @@ class Layout:
         plan = {
             "folder": str(self.folder),
             "outside": outside,
-            "folders": sorted(str(p) for p in self.folders if not any(p.iterdir())),
+            "folders": sorted(
+                str(p) for p in self.folders if not any(map(is_sent, p.iterdir()))
+            ),
             "import_path": list(map(str, self.import_path())),
         }
         # `.gitignore` does not apply to what is listed again.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import dis
 import functools
 import inspect
@@ -190,7 +191,7 @@ class Needs:
                     os.environ[name]
                 )
         for name, value in self.settings.items():
-            if name not in ("sys.setrecursionlimit", "logging.basicConfig"):
+            if not name.startswith(("sys.", "logging.")):
                 found[f"the setting {name}"] = repr(value).encode()
         return found
 
@@ -218,6 +219,7 @@ class Needs:
             "libraries": [] if uses_environment else sorted(self.modules.libraries),
             "uses_environment": uses_environment,
             "reads_trial_variables": "BONFIRE_" in text,
+            "has_display": hasattr(builtins, "display"),
             "has_exit_handlers": "atexit" in text,
             "has_finalizers": "__del__" in text
             or any("__del__" in vars(d) for d in self.fingerprint.definitions),
@@ -299,7 +301,7 @@ class Needs:
         self, content: Mapping[str, Any], counting: Mapping[str, Any]
     ) -> Iterator[str]:
         if self.is_generator() and _differences.returns_value(self.code):
-            yield "the function yields, so what it returns does not count; yield that value"
+            yield _differences.IGNORED_RETURN
         if counting["logged"] == "compete" and self.texts.intersection(
             counting["goals"]
         ):
@@ -330,6 +332,9 @@ class Needs:
         has_gpu = bool(content.get("resources", {}).get("gpu"))
         yield from _differences.wrong_devices(self.fingerprint, has_gpu)
         yield from _differences.missing_files(self.texts, self.names, code, self.layout)
+        yield from _differences.missing_folders(
+            self.texts, self.names, code, self.layout
+        )
 
     def unsent_inputs(self) -> dict[str, int]:
         """Files that the function may read by their absolute paths, with the times of their last change."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import importlib
 import importlib.util
 import json
@@ -58,6 +59,24 @@ def _show_log(logging: Any, level: int | None) -> None:
         logging.root.setLevel(level)
 
 
+def _levels_of_loggers(logging: Any) -> dict[str, int]:
+    """A pickle has only the name of a logger. Libraries set up their own loggers."""
+    return {
+        name: logger.getEffectiveLevel()
+        for name, logger in logging.root.manager.loggerDict.copy().items()
+        if isinstance(logger, logging.Logger)
+        and (logger.handlers or (logger.level and logger.hasHandlers()))
+        and "-packages/" not in repr(sys.modules.get(name.split(".")[0]))
+    }
+
+
+def _show_loggers(logging: Any, levels: dict[str, int]) -> None:
+    for name, level in levels.items():
+        logging.getLogger(name).setLevel(level)
+        # This handler prints only the lines that find no other one, so no line appears twice.
+        logging.lastResort.setLevel(min(level, logging.lastResort.level))
+
+
 SETTINGS: dict[str, _Setting] = {
     "sys.setrecursionlimit": (
         "sys",
@@ -65,6 +84,7 @@ SETTINGS: dict[str, _Setting] = {
         lambda m, value: m.setrecursionlimit(value),
     ),
     "logging.basicConfig": ("logging", _level_of_log, _show_log),
+    "logging.getLogger": ("logging", _levels_of_loggers, _show_loggers),
     "numpy.seterr": ("numpy", lambda m: m.geterr(), lambda m, v: m.seterr(**v)),
     "pandas.set_option": (
         "pandas",
@@ -158,6 +178,13 @@ def _become_script(plan: dict[str, Any], root: Path) -> None:
     if script := plan["script"]:
         main.__file__ = script if os.path.exists(script) else str(at(root, script))
     sys.path[:0] = [str(at(root, folder)) for folder in plan["import_path"]]
+    if plan["has_display"]:
+        vars(builtins)["display"] = _display
+
+
+def _display(*objects: object, **_: object) -> None:
+    """Stands for the function that IPython adds to the builtins."""
+    print(*objects, sep="\n")
 
 
 def become_main(argv: list[str]) -> ModuleType:

@@ -66,6 +66,8 @@ def _call(
             returned.end()
         Epochs(plan["metrics"]).report(result)
         result = None
+    else:
+        returned.check_scheduler()
     returned.end()
     # After a request to stop, it is not the value of a whole training.
     if not (ending.is_signalled or (bonfire._stop and bonfire._stop.exists())):

@@ -56,6 +56,7 @@ class Returned:
     def __init__(self, plan: dict[str, Any]) -> None:
         self.names, self.logged = plan["metrics"], plan["logged"]
         self.sign = -1 if plan["goals"].get(self.names[0]) == "maximize" else 1
+        self.unit = plan["unit"]
         self.write = bonfire._write
         # The lines with the last and the best value, and that of a checkpoint which has no value yet.
         self.last: Line | None = None
@@ -70,6 +71,24 @@ class Returned:
 
     def end(self) -> None:
         vars(bonfire)["_write"] = self.write
+
+    def check_scheduler(self) -> None:
+        """After a plain function: warns if the scheduler has had nothing to compare."""
+        has_only_steps = (
+            self.last and "step" in self.last and bonfire._last_epoch is None
+        )
+        if self.unit == "epoch" and has_only_steps:
+            warn(
+                "scheduler-unit",
+                "the scheduler counts epochs, but the function logs only steps, so no trial is stopped early; "
+                'log epoch= too, or set unit: step, as in scheduler={"kind": "auto", "unit": "step", "max": STEPS}',
+            )
+        elif self.unit and not self.last and self.logged == "unexpected":
+            warn(
+                "scheduler-without-values",
+                "the function reports no value before it returns, so the scheduler cannot stop it early; "
+                f"yield or log {self.names[0]} after each {self.unit}",
+            )
 
     def report(self, result: Any) -> None:
         if result is None and not (self.best and self.is_decisive):

@@ -21,6 +21,7 @@ from .._client._earlier import Spec, digest
 from .._client._results import CHECKPOINT
 from .._client._running import Document, Run
 from .._client._space import Space, arguments_of, paths_of
+from .._packing._differences import IGNORED_RETURN, returns_value
 from .._runner._trial import _seed, nest
 from .._runner._values import metrics_of
 
@@ -141,6 +142,8 @@ class _Trial:
                 arguments = nest(flat, paths_of(flat, space.groups))
                 result = self.trials.function(**arguments)
                 if inspect.isgenerator(result):
+                    if returns_value(result.gi_code):
+                        self.trials.warn_once(IGNORED_RETURN)
                     self._iterate(result)
                     result = None
             self._finish(result)

@@ -95,7 +95,7 @@ def tune(
     if in_process and pool:
         raise ValueError("in_process=True needs no workers; leave out pool")
     described = Space(space)
-    _check_arguments(function, space)
+    _check_arguments(function, space, described.conditional())
     goals = goal if isinstance(goal, Mapping) else {"value": goal}
     objectives = [{"metric": metric, "goal": way} for metric, way in goals.items()]
     settings = {
@@ -208,7 +208,7 @@ class _Request:
         content["command"] = ["python3", _function.SCRIPT, f"id-{both}"]
         content["files"] = packed.files
         _link_local_paths(content, self.folder)
-        record = Record.new(packed.parts, content, self.space.groups)
+        record = Record.new(packed.parts, content, self.space)
         self.spec, self.record = (
             content,
             record._replace(variables=packed.variables, inputs=packed.inputs),
@@ -231,7 +231,7 @@ class _Request:
         _merge(self.spec, {"tracking.tags": {"bonfire.function": both}})
         compared = {key: content[key] for key in self.spec.keys() & content.keys()}
         parts["in_process"] = digest(True)
-        self.record = Record.new(parts, compared, self.space.groups)
+        self.record = Record.new(parts, compared, self.space)
 
     def note_own_changes(self) -> None:
         """Lets the same call find its sweep, whatever its trials in this process have changed."""
@@ -301,20 +301,44 @@ def _content(settings: Spec, others: Mapping[str, Any], space: Space) -> Spec:
     return content
 
 
-def _check_arguments(function: Callable[..., object], space: Mapping[str, Any]) -> None:
+def _check_arguments(
+    function: Callable[..., object], space: Mapping[str, Any], conditional: list[str]
+) -> None:
     if inspect.iscoroutinefunction(function):
         raise TypeError(
             "tune needs a function that is not async; call asyncio.run in it"
         )
     try:
-        inspect.signature(function).bind(**space)
+        signature = inspect.signature(function)
     except ValueError:
-        pass  # it has no signature
+        return  # it has none
+    arguments = signature.parameters
+    required = [
+        name
+        for name, one in arguments.items()
+        if one.default is one.empty
+        and one.kind not in (one.VAR_KEYWORD, one.VAR_POSITIONAL)
+    ]
+    if "trial" in required and "trial" not in space:
+        raise TypeError(
+            "there is no trial object; make each suggest_* an argument of the function, and put its range into the space"
+        )
+    try:
+        signature.bind_partial(**space)
     except TypeError as error:
         names = ", ".join(space)
         raise TypeError(
             f"the function must take the keyword arguments {names}: {error}"
         ) from None
+    for name in required:
+        if name not in space:
+            raise TypeError(
+                f"the function needs the argument {name}; add {name} to the space, or give it a default"
+            )
+        if name in conditional:
+            raise TypeError(
+                f"only trials that meet its `when` get the argument {name}; give it a default, such as {name}=None"
+            )
 
 
 def _default_name(function: Callable[..., object]) -> str:
