@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import math
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -42,8 +41,12 @@ class Record(NamedTuple):
     variables: str = ""
     """The folder with its large variables; see `_stored.py`."""
     inputs: dict[str, int] | None = None
-    """The times of the files that the function may read, but that are not sent."""
+    """Only version 0.3.0 has set this. Its sweeps need it in their tag to continue."""
     literals: Literals | None = None
+    versions: dict[str, str] | None = None
+    """See `Inputs.versions`."""
+    has_journal: bool | None = None
+    """With False, its trials tell only in a warning what they read. With None, they do not tell."""
 
     @staticmethod
     def of(sweep: Document) -> Record | None:
@@ -110,21 +113,6 @@ class Earlier:
             if record and record.parts == self.record.parts and record not in found:
                 found.append(record)
         return found
-
-    def doubts(self, record: Record, may_resume: bool) -> Iterator[str]:
-        """Why the values in the sweep with this record may not be those of the present call."""
-        row = next(row for row in self.rows if Record.of(row) == record)
-        if row["state"] in ("failed", "cancelled"):
-            return
-        name, advice = row["sweep"], "resume=False starts a new sweep"
-        now, then = self.record.inputs or {}, record.inputs or {}
-        if new := [file for file in now if now[file] != then.get(file, now[file])]:
-            yield f"{', '.join(new)} has changed since {name} began; {advice}"
-        if not may_resume and (self.record.epochs or 0) > (record.epochs or math.inf):
-            yield (
-                f"the function does not load bonfire.resume, so with more epochs the trials of {name} begin again, "
-                f"and their earlier values may still count; {advice}"
-            )
 
     def has_unrecorded(self) -> bool:
         return not all(map(Record.of, self.rows))

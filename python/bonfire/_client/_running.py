@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from typing import Any
 
+from .._runner._opened import CANNOT_COMPARE
 from ._command import Call, Message, is_warning, render
 from ._connection import Connection
 from ._progress import Progress
@@ -142,6 +143,9 @@ class Run:
         kind, text = message["kind"], self._render(message)
         if self._hides_spec:
             text = text.replace(*_FOR_FUNCTIONS)
+            # It only matters when a later call uses the stored values; see `_inputs.doubts`.
+            if kind == "warning" and CANNOT_COMPARE in text:
+                return
         # The user is doing something else by now.
         is_silent = self._has_begun.is_set()
         if kind in ("warning", "notice"):

@@ -65,6 +65,8 @@ class Fingerprint:
         """The parts that are NumPy arrays."""
         self.parts: dict[str, bytes] = {}
         """Digests by names for messages, such as "the variable x"."""
+        self.opaque: set[str] = set()
+        """The parts with an object that counts only by its type, and filled caches."""
         self.sizes: Counter[str] = Counter()
         """About how many bytes each part has."""
         self._rules, self._imported, self._prefix = (
@@ -155,6 +157,7 @@ class Fingerprint:
                 return self.of(self._named(*self._imported[id(value)]))
             if not self._is_lenient:
                 raise
+            self.opaque.add(self._part)
             return self.of(type(value).__name__.encode())
         if isinstance(value, type) and any(value is d for d in self.definitions):
             self._note(f"the class {value.__name__}", digest.digest())
@@ -184,6 +187,9 @@ class Fingerprint:
             if kind is FunctionType:
                 return self._function(value, reduced[2][1]["__globals__"])
             return self._class(value)
+        # In the calling process, a cache may hold what was read from a file before the first trial.
+        if kind is CACHED and self._is_lenient and value.cache_info().currsize:
+            self.opaque.add(f"the cache of {value.__name__}")
         if kind is CACHED and value.__module__ == "__main__":
             return [value.__wrapped__]
         if kind.__module__ == "torch.storage":

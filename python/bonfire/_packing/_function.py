@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import platform
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
@@ -12,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from .._client._inputs import Inputs
 from .._client._space import Choices
 from .._runner import _payload
 from . import _pickling, _stored
@@ -43,8 +45,7 @@ class Packed:
     """For the spec."""
     settings: dict[str, Any]
     """Further ones for the spec, by their paths."""
-    inputs: dict[str, int]
-    """See `Record.inputs`."""
+    inputs: Inputs
     may_resume: bool
     """Whether it may load a checkpoint."""
     variables: str = ""
@@ -62,10 +63,12 @@ def pack(
     *,
     nested: Mapping[str, list[str]] | None = None,
     local: tuple[Path, ExitStack] | None = None,
+    journals: Path | None = None,
 ) -> Packed:
     """content: the spec so far. nested: for parameters inside an argument, the keys that lead to them.
 
     local: unless trials run on a fleet or a pool, the data directory, and what is closed after the sweep.
+    journals: see `_inputs.journals`.
     """
     if _payload.is_trial():
         raise RuntimeError(
@@ -82,9 +85,16 @@ def pack(
     counting, settings = _count_returned(needs, metrics, content)
     plan |= needs.plan(is_same_python)
     plan |= {"metrics": metrics, "nested": nested or {}, **counting}
+    # A container has its own files, also under the same paths.
+    plan["journals"] = (
+        platform.node(),
+        "" if "image" in content else str(journals or ""),
+    )
     identity = _identity(needs, metrics, nested, content.get("env", ()))
     may_resume = bool(needs.names & {"resume", "Callback", "ckpt_path"})
-    packed = Packed(*identity, listed, settings, needs.unsent_inputs(), may_resume)
+    packed = Packed(
+        *identity, listed, settings, needs.inputs(content.get("env", ())), may_resume
+    )
     arrays = needs.dump(own / _payload.PICKLE, is_local and "image" not in content)
     size = _pickling.size_of(arrays, own)
     room = _UPLOADED_BYTES_MAX - sum(p.stat().st_size for p in needs.layout.sent())
@@ -113,11 +123,12 @@ def identify(
     choices: Choices,
     metrics: list[str],
     files: Iterable[str | os.PathLike[str]],
-) -> tuple[str, dict[str, str]]:
-    """`Packed.digest` and `Packed.parts` of a function that is not sent, and so may use anything."""
+) -> tuple[str, dict[str, str], Inputs]:
+    """`digest`, `parts` and `inputs` of `Packed`, for a function that is not sent, and so may use anything."""
     needs = Needs(function, choices, Layout(files), is_lenient=True)
     reads_environment = needs.names & {"environ", "getenv"}
-    return _identity(needs, metrics, None, os.environ if reads_environment else ())
+    identity = _identity(needs, metrics, None, os.environ if reads_environment else ())
+    return (*identity, needs.inputs(()))
 
 
 def _identity(

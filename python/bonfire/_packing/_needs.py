@@ -17,6 +17,7 @@ from pathlib import Path, PurePath
 from types import CodeType
 from typing import Any
 
+from .._client._inputs import Inputs
 from .._client._space import Choices
 from .._runner import _payload
 from . import _differences, _pickling, _state
@@ -36,6 +37,12 @@ _PICKLE_BYTES_READ = 16 << 20
 # Its length or the letter c comes before the name of a module or class, and no letter follows.
 _NAME_IN_PICKLE = re.compile(rb"(?:\x8c[\x00-\xff]|\n|c)([A-Za-z_][\w.]+)[\x94\n]")
 _PATHS_MAX = 10
+# These read files or servers in compiled code or in other processes, where `_opened.py` sees nothing.
+_HIDDEN_READERS = {"pyarrow", "polars", "duckdb", "h5py", "tables", "netCDF4", "xarray"}
+_HIDDEN_READERS |= {"cv2", "soundfile", "torchaudio", "safetensors", "lmdb", "rasterio"}
+_HIDDEN_READERS |= {"tensorflow", "datasets", "pyspark", "psycopg", "psycopg2"}
+_HIDDEN_CALLS = {"read_parquet", "read_hdf", "read_sql", "read_sql_query", "Parallel"}
+_HIDDEN_CALLS |= {"read_image", "decode_image", "load_model"}
 
 
 class CannotSend(TypeError):
@@ -159,6 +166,7 @@ class Needs:
             if top in self.modules.of_run(module) and not isinstance(
                 [*value, 0][0], int
             ):
+                self.state.opaque.add(name)
                 continue
             self._digests[name] = self._add(f"the variable {name}", [*value, None][0])
 
@@ -201,10 +209,6 @@ class Needs:
         uses_environment = any(
             w in self.names or w in text for w in ("environ", "putenv")
         )
-        libraries = {name.split(".")[0] for name in self.modules.libraries}
-        versions = (
-            {} if is_same_python else {n: _payload.version_of(n) for n in libraries}
-        )
         script = vars(sys.modules["__main__"]).get("__file__")
         goes_up = self.names & _PARENTS or any(".." in t.split("/") for t in self.texts)
         return {
@@ -225,9 +229,7 @@ class Needs:
             or any("__del__" in vars(d) for d in self.fingerprint.definitions),
             "leaves_folder": bool(goes_up) or self.layout.has_outside(),
             "settings": self.settings,
-            "versions": {
-                name: found for name, found in sorted(versions.items()) if found
-            },
+            "versions": {} if is_same_python else self.versions,
             "absolute": self._absolute_paths(),
             "sources": self.sources,
         }
@@ -336,14 +338,29 @@ class Needs:
             self.texts, self.names, code, self.layout
         )
 
-    def unsent_inputs(self) -> dict[str, int]:
-        """Files that the function may read by their absolute paths, with the times of their last change."""
-        files, code = (
-            filter(os.path.isfile, self._absolute_paths()),
-            self._text_of_code(),
-        )
-        read = (file for file in files if not _differences.is_output(file, code))
-        return {file: os.stat(file).st_mtime_ns for file in read}
+    @functools.cached_property
+    def versions(self) -> dict[str, str]:
+        libraries = sorted({name.split(".")[0] for name in self.modules.libraries})
+        return {
+            name: found for name in libraries if (found := _payload.version_of(name))
+        }
+
+    def inputs(self, passed: Iterable[str]) -> Inputs:
+        """passed: `env` of the spec."""
+        libraries = {name.split(".")[0] for name in self.modules.libraries}
+        readers = (libraries & _HIDDEN_READERS) | (self.names & _HIDDEN_CALLS)
+        unnamed = (os.environ.keys() & passed) - self.texts - {"PATH"}
+        unknown = [
+            *self.fingerprint.opaque,
+            *(f"what {name} reads" for name in readers),
+        ]
+        unknown += [f"the variable {name}" for name in self.state.opaque]
+        unknown += [
+            f"the environment variable {name}"
+            for name in unnamed
+            if not _differences.is_secret(name)
+        ]
+        return Inputs(self.layout.sent(), unknown, self.versions)
 
     def _text_of_code(self) -> str:
         lines = (line for lines in self.sources.values() for line in lines.values())

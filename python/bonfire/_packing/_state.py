@@ -16,11 +16,11 @@ from pathlib import PurePath
 from types import CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
-from .._runner._payload import Place, Step
+from .._runner._payload import Place, Step, find
 from . import _import_again
 from ._fingerprint import Fingerprint
 from ._layout import Layout
-from ._pickling import Rules
+from ._pickling import CACHED, Rules
 
 # Larger dictionaries and deeper objects are compared and sent as a whole.
 _ITEMS_MAX = 1_000
@@ -54,6 +54,8 @@ class State:
     by_value: set[int] = field(default_factory=set)
     """The ids of functions and classes that are no longer in their file."""
     problems: list[str] = field(default_factory=list)
+    opaque: set[str] = field(default_factory=set)
+    """The names of variables whose changes do not reach the digest."""
 
 
 def compare(modules: list[str], layout: Layout, arguments: list[str]) -> State:
@@ -120,8 +122,16 @@ def present(modules: list[str]) -> State:
     for place, mark in marks_of(modules).items():
         if len(place) > 1:
             variables.setdefault(place[:2], []).append(f"{place[2:]} {mark}")
+    cached = (p for p in variables if type(find(p)) is CACHED)
+    filled = {name_of(p) for p in cached if find(p).cache_info().currsize}
     return State(
-        changes=[(p, "".join(marks).encode()) for p, marks in variables.items()]
+        changes=[(p, "".join(marks).encode()) for p, marks in variables.items()],
+        opaque=filled
+        | {
+            name_of(p)
+            for p, marks in variables.items()
+            if _UNSENDABLE in "".join(marks)
+        },
     )
 
 

@@ -22,7 +22,7 @@ from typing import Any, NoReturn
 
 import bonfire
 
-from . import _mirror, _payload, _trial, _values
+from . import _mirror, _opened, _payload, _trial, _values
 
 # The function's folder.
 HERE = Path(__file__).absolute().parents[1]
@@ -94,6 +94,7 @@ def _start_again(plan: dict[str, Any], main: dict[str, Any], root: Path) -> None
         vars(bonfire)["_is_first"] = lambda: False
         _trial.run(plan, lambda: _payload.load(plan, HERE, root), None)
     # multiprocessing only needs the functions and classes.
+    _opened.watch_trial(plan)
     _payload.load(plan, HERE, root)
     main.update(vars(sys.modules["__main__"]))
 
@@ -287,6 +288,7 @@ class _Preloader:
         os.chdir(work)
         opened, listed = _open_files(), self._list_files()
         payload, problem = None, None
+        _opened.watch_loading(self.plan, HERE.parent)
         try:
             payload = _payload.load(self.plan, HERE, self.root)
             with suppress(ModuleNotFoundError):  # the function may do without it
@@ -294,6 +296,7 @@ class _Preloader:
                     __import__(module, fromlist=names)
         except BaseException as error:  # noqa: BLE001, a real error comes again in the trial
             problem = f"raises {type(error).__name__} outside a trial"
+        _opened.watch.is_on = False
         for number, path in _open_files().items():
             # Forks would share the position in a file, or the answers of a server.
             is_shared = path.startswith("socket:") or os.path.isfile(path)

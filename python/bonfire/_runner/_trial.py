@@ -19,6 +19,7 @@ import bonfire
 
 from ._ending import Ending, Stopped
 from ._mirror import ROOT, Mirror
+from ._opened import note_named, watch_trial
 from ._values import Epochs, Returned
 
 
@@ -33,10 +34,12 @@ def run(
             _adapt_lightning(plan["folder"])
             if "BONFIRE_OBSERVE" in os.environ:
                 importlib.import_module("bonfire_observe")
+            watch_trial(plan)
             function, choices = load()
             _call(plan, function, choices, ending)
         finally:
             ending.is_running = False
+            note_named(plan)
     except Stopped:
         code = 1
     except SystemExit as error:

@@ -18,10 +18,12 @@ from typing import Any
 import bonfire
 
 from .._client._earlier import Spec, digest
+from .._client._inputs import journals
 from .._client._results import CHECKPOINT
 from .._client._running import Document, Run
 from .._client._space import Space, arguments_of, paths_of
 from .._packing._differences import IGNORED_RETURN, returns_value
+from .._runner._opened import watch
 from .._runner._trial import _seed, nest
 from .._runner._values import metrics_of
 
@@ -170,8 +172,12 @@ class _Trial:
         bonfire._params.update(parameters)
         try:
             _seed(seed)
+            if folder := journals(self.trials.run.connection):
+                watch.start(self.latest_save.parent, folder)
+                watch.write_to(str(folder / str(self.trials.run.name)))
             yield
         finally:
+            watch.stop()
             vars(bonfire).update(before)
             bonfire._params.clear()
             bonfire._params.update(earlier)
@@ -266,6 +272,8 @@ class _Trial:
     def _save(
         self, source: Path, position: Mapping[str, Any], *_: Any, **__: Any
     ) -> None:
+        # A checkpoint is no input, even if compiled code such as torch.save has written it unseen.
+        watch.ignore([os.path.abspath(source)])
         new = self.latest_save.with_name("new")
         with zipfile.ZipFile(new, "w", strict_timestamps=False) as archive:
             archive.write(source, "checkpoint")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import math
 import os
 import re
 import sys
@@ -13,7 +14,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Literal
 
-from .._client import _frames, _variables
+from .._client import _frames, _inputs, _variables
 from .._client._command import plain, to_json
 from .._client._connection import AnyPath, Connection
 from .._client._earlier import Earlier, Record, Spec, digest
@@ -82,7 +83,8 @@ def tune(
         token_file: The file with your token for that fleet.
         pool: A file with the pools of a cluster, which then provide the workers.
         data: The results folder on this machine; by default `./bonfire-data`.
-        resume: With False, start a new sweep even if the same call has made one.
+        resume: With False, start a new sweep even if the same call has made one, as after a change
+            of data that is not in `files`.
         wait: With False, return as soon as the sweep runs.
         in_process: Call the function in this process, one trial after the other: for a debugger,
             or if it cannot be sent.
@@ -131,7 +133,7 @@ def tune(
         resources.callback(_variables.remove_unused, connection)
         request = _Request(function, described, list(goals), paths, temporary)
         if in_process:
-            request.keep_here(content, progress)
+            request.keep_here(content, connection, progress)
         else:
             request.send(content, connection, progress, pool, resources)
         path = _path(temporary)
@@ -156,6 +158,7 @@ class _Request:
 
     spec: Spec
     record: Record
+    inputs: _inputs.Inputs
 
     def __init__(
         self,
@@ -201,6 +204,7 @@ class _Request:
             local=None
             if connection.is_remote or pool
             else (connection.data, resources),
+            journals=_inputs.journals(connection),
         )
         _merge(content, packed.settings)
         # With this in the command, --resume only finds sweeps of the same function.
@@ -209,20 +213,27 @@ class _Request:
         content["files"] = packed.files
         _link_local_paths(content, self.folder)
         record = Record.new(packed.parts, content, self.space)
-        self.spec, self.record = (
-            content,
-            record._replace(variables=packed.variables, inputs=packed.inputs),
+        self.spec, self.inputs = content, packed.inputs
+        self.record = record._replace(
+            variables=packed.variables, has_journal=not connection.is_remote
         )
         self.may_resume = packed.may_resume
         self.options = [f"--pool={os.path.abspath(pool)}"] if pool else []
 
-    def keep_here(self, content: Spec, progress: Progress) -> None:
+    def keep_here(
+        self, content: Spec, connection: Connection, progress: Progress
+    ) -> None:
         from ._in_process import external_spec
 
         self.spec = external_spec(content, progress.warn)
         train, now = content.get("train", {}), self._identify()
-        self.identity = _before_trials.get(now[0], now)
-        whole, parts = self.identity[0], dict(self.identity[1])
+        self.identity = _before_trials.get(now[0], now[:2])
+        whole, parts, self.inputs = self.identity[0], dict(self.identity[1]), now[2]
+        self.inputs.unknown.extend(
+            f"{name} (trials change it)"
+            for name in parts
+            if parts[name] != now[1].get(name)
+        )
         for problem in _differences.frozen_values(parts):
             progress.warn(f"warning: {problem}")
         # The spec has no place for these.
@@ -232,30 +243,60 @@ class _Request:
         compared = {key: content[key] for key in self.spec.keys() & content.keys()}
         parts["in_process"] = digest(True)
         self.record = Record.new(parts, compared, self.space)
+        if not connection.is_remote:
+            self.record = self.record._replace(has_journal=True)
 
     def note_own_changes(self) -> None:
         """Lets the same call find its sweep, whatever its trials in this process have changed."""
         with suppress(OSError):  # one of its files is gone
             _before_trials[self._identify()[0]] = self.identity
 
-    def _identify(self) -> tuple[str, dict[str, str]]:
+    def _identify(self) -> tuple[str, dict[str, str], _inputs.Inputs]:
         choices = self.space.choices
         return _function.identify(self.function, choices, self.metrics, self.files)
 
     def continue_or_start(self, run: Run, resume: bool) -> Document:
-        if resume:
-            earlier = Earlier(run, self.spec["name"], self.record)
-            for record in earlier.records():
-                for doubt in earlier.doubts(record, self.may_resume):
-                    run.progress.warn(f"warning: {doubt}")
-                arguments = self._write(record.add_to(self.spec), self.folder)
-                if document := earlier.resume(arguments):
-                    return document
-            if earlier.has_unrecorded() and (document := self._as_released(earlier)):
-                return document
-            run.on_submitted = earlier.explain
-        arguments = self._write(self.record.add_to(self.spec), self.folder)
+        record = self.record._replace(versions=self.inputs.versions)
+        earlier = Earlier(run, self.spec["name"], record) if resume else None
+        if earlier and (document := self._continue(earlier)):
+            return document
+
+        def on_submitted(name: str) -> None:
+            # An empty journal says that nothing was read, and a missing one that it was lost.
+            if journals := _inputs.journals(run.connection):
+                journals.mkdir(exist_ok=True)
+                (journals / name).touch()
+            if earlier:
+                earlier.explain(name)
+
+        run.on_submitted = on_submitted
+        arguments = self._write(record.add_to(self.spec), self.folder)
         return run.result(run.call(arguments))
+
+    def _continue(self, earlier: Earlier) -> Document | None:
+        run = earlier.run
+        run.on_resumed = lambda name: self._warn_of_stored(
+            run, run.connection.read("sweep", "show", name)
+        )
+        for record in earlier.records():
+            arguments = self._write(record.add_to(self.spec), self.folder)
+            if document := earlier.resume(arguments):
+                if run.name is None:
+                    self._warn_of_stored(run, document)
+                return document
+        return self._as_released(earlier) if earlier.has_unrecorded() else None
+
+    def _warn_of_stored(self, run: Run, sweep: Document) -> None:
+        """Says why the values in this sweep may not be those of the present call."""
+        doubts = [*_inputs.doubts(sweep, self.inputs, _inputs.journals(run.connection))]
+        first = (Record.of(sweep) or self.record).epochs or math.inf
+        if not self.may_resume and (self.record.epochs or 0) > first:
+            doubts.append(
+                f"the function does not load bonfire.resume, so with more epochs the trials of {sweep['sweep']} begin again, "
+                "and their earlier values may still count"
+            )
+        for doubt in doubts:
+            run.progress.warn(f"warning: {doubt}; resume=False starts a new sweep")
 
     def _as_released(self, earlier: Earlier) -> Document | None:
         """Continues the sweep that a module before version 0.3.0 has started for this call."""
