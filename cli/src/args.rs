@@ -1,5 +1,6 @@
 //! The commands and their flags, with an example for each command.
 
+mod attach;
 mod checkpoint;
 mod dataset;
 mod deployment;
@@ -23,6 +24,7 @@ use std::path::PathBuf;
 use bonfire_client::text::parse_duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+pub use attach::{ConsoleArgs, Exec, Forward};
 pub use checkpoint::{CheckpointCommand, ExportWeights, WeightsFormat};
 pub use dataset::{AddFiles, DatasetCommand, DiffDatasets, ReadingArgs, UpdateDataset};
 pub use deployment::{Apply, DeploymentCommand};
@@ -281,9 +283,11 @@ pub struct Run {
     #[command(flatten)]
     pub work: WorkArgs,
     #[command(flatten)]
+    pub console: ConsoleArgs,
+    #[command(flatten)]
     pub local: LocalArgs,
     /// Continue the newest sweep of this spec. You can raise limits and epochs in the spec first, and after its end also change ranges or add search.confirm
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["interactive", "tty"])]
     pub resume: bool,
     /// Train on a cluster such as Slurm, with the [[pools]] of this file (TOML). The jobs end with this command
     #[arg(long, value_name = "FILE", conflicts_with_all = ["workers", "slots"])]

@@ -1,6 +1,7 @@
 //! Connects a command to its fleet: the one at a given address, or that of the data directory. If no coordinator is running there, the
 //! command starts one in its own process.
 
+pub mod console;
 pub mod identity;
 pub mod local;
 mod pools;

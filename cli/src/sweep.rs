@@ -1,6 +1,7 @@
 //! The `sweep` commands.
 
 pub mod cancel;
+mod console;
 pub mod edit;
 pub mod export;
 pub mod foreground;

@@ -2,6 +2,7 @@
 
 pub mod artifact;
 pub mod ask;
+mod attach;
 pub mod audit;
 mod placement;
 pub mod stacks;
@@ -57,6 +58,8 @@ pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
         TrialCommand::Artifact(command) => artifact::run(global, command).await,
         TrialCommand::Audit(args) => audit::run(global, &args.trial).await,
         TrialCommand::Why(args) => why(global, &args.trial).await,
+        TrialCommand::Exec(args) => attach::exec(global, args).await,
+        TrialCommand::Forward(args) => attach::forward(global, args).await,
         TrialCommand::Stacks(args) => stacks::run(global, &args.trial).await,
     }
 }

@@ -99,6 +99,9 @@ pub struct Limits {
     pub blob_bytes_max: u64,
     /// The most outputs that are stored of one attempt of a program, unless its spec has `keep`. The rest stays on the worker.
     pub output_bytes_max: u64,
+    /// `limits.time` of specs that have none, and the highest one that specs may have.
+    pub trial_seconds_default: Option<std::num::NonZeroU32>,
+    pub trial_seconds_max: Option<std::num::NonZeroU32>,
     /// Workers delete outputs that could not be stored after this time.
     pub output_keep_seconds: u64,
     /// Age after which uploaded blobs are deleted if nothing uses them.
@@ -130,6 +133,8 @@ impl Default for Limits {
             streams_max: 512,
             blob_bytes_max: 64 << 30,
             output_bytes_max: 100_000_000_000,
+            trial_seconds_default: None,
+            trial_seconds_max: None,
             output_keep_seconds: bonfire_domain::outputs::KEEP_SECONDS,
             blob_orphan_seconds: 3_600,
             backup_keep_seconds: 7 * 24 * 3_600,

@@ -148,7 +148,7 @@ fn a_sweep_is_edited_over_http_and_wrong_edits_change_nothing() {
     ];
     let error = fleet.run(wrong).exits(2).stderr;
     assert!(
-        error.contains("model.x: cannot change while a sweep runs"),
+        error.contains("model.x: cannot be changed after submission"),
         "{error}"
     );
     assert_eq!(fleet.sweep(&name)["history"].as_array().unwrap().len(), 1);

@@ -28,6 +28,12 @@ pub struct WorkerConfig {
     pub labels: BTreeMap<String, String>,
     /// Whether it runs users' programs, besides built-in models.
     pub programs: bool,
+    /// Whether programs run under the accounts of their users.
+    pub accounts: bool,
+    /// Folders that have the same path on users' machines, for `workdir: here`.
+    pub shared: Vec<PathBuf>,
+    /// The file that the configuration names for the token.
+    pub token_file: Option<PathBuf>,
     pub gpus: Gpus,
     /// Address for connections of other workers; `None`: found automatically.
     pub address: Option<String>,
@@ -139,6 +145,8 @@ struct RawConfig {
     slots: Option<RawSlots>,
     labels: BTreeMap<String, String>,
     programs: Option<bool>,
+    accounts: bool,
+    shared: Vec<PathBuf>,
     gpus: Option<RawGpus>,
     address: Option<String>,
     ports: Option<String>,
@@ -186,6 +194,9 @@ impl WorkerConfig {
             slots: None,
             labels: BTreeMap::new(),
             programs: true,
+            accounts: false,
+            shared: Vec::new(),
+            token_file: None,
             gpus: Gpus::Auto,
             address: None,
             ports: None,
@@ -235,7 +246,7 @@ impl WorkerConfig {
     /// [`ConfigError`] with the key or the position.
     pub fn from_toml(text: &str, base: &Path, flags: Flags) -> Result<WorkerConfig, ConfigError> {
         let raw: RawConfig = toml::from_str(text)?;
-        let token = match (flags.token, raw.token_file) {
+        let token = match (flags.token, &raw.token_file) {
             (Some(token), _) => token,
             (None, Some(file)) => Token::read(&base.join(file))?,
             (None, None) => return Err(invalid("token_file", "is missing")),
@@ -251,6 +262,8 @@ impl WorkerConfig {
         }
         let mut config = WorkerConfig::new(coordinators, token, data_dir);
         config.name = raw.name;
+        (config.accounts, config.shared) = (raw.accounts, raw.shared);
+        config.token_file = raw.token_file.map(|file| base.join(file));
         config.labels = raw.labels;
         config.address = raw.address;
         let ports = raw.ports.map(|text| text.parse::<PortRange>());

@@ -1,5 +1,6 @@
 //! What the agent and the executors ask of this machine: cores, memory, disks, clocks and processes.
 
+pub mod account;
 pub mod address;
 pub mod cgroup;
 pub mod clock;
@@ -9,6 +10,7 @@ pub mod pod;
 pub mod process;
 pub mod remedy;
 pub mod slurm;
+pub mod sockets;
 pub mod topology;
 pub mod written;
 

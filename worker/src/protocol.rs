@@ -1,7 +1,8 @@
 //! What the agent and its executors share: how an executor is started, the messages on its pipes, and the files of an attempt.
 //!
-//! Both are always the same binary, so none of this has to stay compatible with other versions.
+//! Both are always the same binary, so nothing but `attach` has to stay compatible with other versions.
 
+pub mod attach;
 pub(crate) mod container;
 pub(crate) mod draft;
 pub(crate) mod ends;

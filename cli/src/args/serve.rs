@@ -118,6 +118,12 @@ pub struct Worker {
     /// Train only built-in models, and do not run users' programs
     #[arg(long)]
     pub no_programs: bool,
+    /// Run each program under the Unix account of its user's token, and none for other tokens. The worker must run as root
+    #[arg(long)]
+    pub accounts: bool,
+    /// Folders that have the same path on users' machines, for run --here, separated by commas: /home,/data
+    #[arg(long, value_name = "FOLDERS", value_delimiter = ',')]
+    pub shared: Vec<PathBuf>,
     /// Address at which other workers reach this one, for trials on several workers [default: detected]
     #[arg(long, value_name = "HOST", value_parser = NonEmptyStringValueParser::new())]
     pub address: Option<String>,

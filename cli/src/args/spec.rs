@@ -60,6 +60,9 @@ pub struct WorkArgs {
     /// Number of GPUs for each process; the same as --set resources.gpu=N
     #[arg(long, value_name = "N")]
     gpu: Option<String>,
+    /// Run in this folder (for a spec: in its folder) with the variables of this shell, and upload nothing; the same as --set workdir=here
+    #[arg(long)]
+    here: bool,
     /// Instead of a spec: a command that runs once, with the files of the current folder. A single word that names a spec is that spec
     #[arg(last = true, value_name = "COMMAND")]
     pub program: Vec<String>,
@@ -71,7 +74,13 @@ impl WorkArgs {
             .gpu
             .clone()
             .map(|gpu| ("resources.gpu".to_owned(), gpu));
-        self.overrides.iter().cloned().chain(gpu).collect()
+        let here = self.here.then(|| ("workdir".to_owned(), "here".to_owned()));
+        self.overrides
+            .iter()
+            .cloned()
+            .chain(gpu)
+            .chain(here)
+            .collect()
     }
 
     /// `None` for a command.

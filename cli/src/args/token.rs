@@ -28,6 +28,9 @@ pub enum TokenCommand {
         /// For a submitter: how many GPUs its trials may have at a time [default: no limit]
         #[arg(long, value_name = "N")]
         max_gpus: Option<u32>,
+        /// For a user or submitter: the Unix account under which its programs run, on workers with --accounts
+        #[arg(long, value_name = "NAME", value_parser = parse_account)]
+        account: Option<String>,
     },
     /// List the tokens
     #[command(after_help = "Example:\n  bonfire token list")]
@@ -53,6 +56,17 @@ pub enum TokenRole {
     Submitter,
     /// Read everything and change nothing
     Read,
+}
+
+fn parse_account(text: &str) -> Result<String, String> {
+    let is_name = (1..=64).contains(&text.len())
+        && !text.starts_with(['.', '-'])
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c));
+    (is_name && text != "root")
+        .then(|| text.to_owned())
+        .ok_or_else(|| "expected the login name of a person, and not root".to_owned())
 }
 
 fn parse_lifetime(text: &str) -> Result<Duration, String> {

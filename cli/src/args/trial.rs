@@ -73,6 +73,14 @@ pub enum TrialCommand {
     /// Show where each Python process of a running trial is, without stopping it
     #[command(after_help = "Example:\n  bonfire trial stacks finetune-k2f/3")]
     Stacks(Named),
+    /// Run a command inside a running trial: in its folder, with its variables and GPUs
+    #[command(
+        after_help = "Examples:\n  bonfire trial exec last/0 -- nvidia-smi\n  bonfire trial exec -it last/0 -- bash"
+    )]
+    Exec(super::Exec),
+    /// Connect a port on 127.0.0.1 to one of a running trial, for Jupyter or TensorBoard
+    #[command(after_help = "Example:\n  bonfire trial forward last/0 8888")]
+    Forward(super::Forward),
 }
 
 #[derive(Debug, Subcommand)]

@@ -343,6 +343,7 @@ impl Workers {
             // Without it, trials on several workers would open ports to the network.
             config.address = loopback.map(|ip| ip.to_string());
             config.slots = slots;
+            config.shared = vec!["/".into()];
             config.executor.cores = Some(cores_each);
             config.drain_max = DRAIN_MAX;
             if number > 0 {

@@ -42,6 +42,15 @@ pub async fn prepare(
     let Some((mut file, dataset)) = sweep_file(path, deployment)? else {
         return Ok(None);
     };
+    if file
+        .spec
+        .program
+        .iter()
+        .any(|program| program.here.is_some())
+    {
+        return Err(Error::invalid("a retraining cannot run in your folder")
+            .hint("remove workdir: here from its spec"));
+    }
     let _signals = Signals::watch()?;
     old_rows::for_apply(link, &mut file, true).await?;
     let submission = spec::prepare(link, &file).await?;

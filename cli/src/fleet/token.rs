@@ -32,6 +32,7 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
             expires,
             max_priority,
             max_gpus,
+            account,
         } => {
             let role = match role {
                 TokenRole::Worker => Role::Worker,
@@ -43,14 +44,21 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
                 let text = "only a submitter has a highest priority and a limit of GPUs";
                 return Err(Error::invalid(text).hint("use --role submitter"));
             }
+            if account.is_some() && matches!(role, Role::Worker | Role::Read) {
+                return Err(
+                    Error::invalid("only a token that submits programs has an account")
+                        .hint("use --role submitter or --role user"),
+                );
+            }
             let limits = UserLimits {
                 priority_max: max_priority.unwrap_or(0),
                 gpus_max: *max_gpus,
             };
             let now = now();
             let expires = expires.map(|after| WallMs(now.0 + after.as_secs() * 1_000));
-            let token = create_limited_token(&data, name, (role, limits), now, expires)
-                .map_err(token_failure)?;
+            let token =
+                create_limited_token(&data, name, (role, limits, account.clone()), now, expires)
+                    .map_err(token_failure)?;
             let document = json!({ "name": name, "role": role, "token": token.text(), "expires": expires.map(time_text) });
             print_result(&document, || token.text())?;
             if !is_json() {
@@ -62,6 +70,9 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
             let tokens = list_tokens(&data).map_err(token_failure)?;
             let document = |token: &NamedToken| {
                 let mut document = json!({ "name": token.name, "role": token.role, "created": time_text(token.created), "expires": token.expires.map(time_text) });
+                if let Some(account) = &token.account {
+                    document["account"] = json!(account);
+                }
                 if let (Some(fields), Some(limits)) = (document.as_object_mut(), token.limits) {
                     fields.insert("limits".to_owned(), json!(limits));
                 }
@@ -103,6 +114,7 @@ fn role(token: &NamedToken) -> String {
                 .map(|max| format!("up to {}", text::count(max.into(), "GPU"))),
         );
     }
+    parts.extend(token.account.iter().map(|account| format!("as {account}")));
     parts.join(", ")
 }
 

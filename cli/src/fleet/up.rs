@@ -286,6 +286,21 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
     }
     config.labels.extend(args.labels.iter().cloned());
     config.programs &= !args.no_programs;
+    config.shared.extend(args.shared.iter().cloned());
+    if let Some(path) = config
+        .shared
+        .iter()
+        .find(|path| path.is_relative() || path.to_string_lossy().contains(':'))
+    {
+        return Err(Error::invalid(format!(
+            "--shared: {} must be an absolute path without a colon",
+            path.display()
+        )));
+    }
+    config.accounts |= args.accounts;
+    if config.accounts {
+        check_private_token(global, &config)?;
+    }
     if let Some(gpus) = &args.gpus {
         config.gpus = gpus.clone();
     }
@@ -300,6 +315,34 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
         config.name.clone_from(&args.name);
     }
     Ok(config)
+}
+
+/// Refuses a token that the programs of other accounts could read.
+fn check_private_token(global: &Global, config: &WorkerConfig) -> Result<(), Error> {
+    use std::os::unix::fs::MetadataExt;
+    let files = [
+        global.token_file.clone(),
+        config.token_file.clone(),
+        Some(global.data_dir().join("token")),
+    ];
+    let open = files
+        .into_iter()
+        .flatten()
+        .find(|path| path.metadata().is_ok_and(|file| file.mode() & 0o044 != 0));
+    let mut variables = bonfire_launch::variables::worker_variables().into_iter();
+    let variable = variables.find(|(name, value)| {
+        name != crate::connect::TOKEN && value.contains(config.token.expose())
+    });
+    let place = open
+        .map(|path| path.display().to_string())
+        .or(variable.map(|(name, _)| format!("${name}")));
+    match place.or(global.token.as_ref().map(|_| "the command line".to_owned())) {
+        Some(place) => Err(Error::invalid(format!(
+            "--accounts: users could read the token in {place}"
+        ))
+        .hint("use --token-file with a file of mode 600")),
+        None => Ok(()),
+    }
 }
 
 /// Runs a worker in the configured folder, or in the first free subfolder if several workers may share it.

@@ -54,6 +54,15 @@ impl Drop for Worker {
 
 /// `limit`: for each start.
 pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> Outcome {
+    if file
+        .spec
+        .program
+        .iter()
+        .any(|program| program.here.is_some())
+    {
+        return Err(Error::invalid("a rehearsal always runs in a copy")
+            .hint("add --set workdir=shared, and replace {trial} by a name"));
+    }
     let mut signals = Signals::watch()?;
     spec::warn(&file);
     warn_always(ABSOLUTE_PATHS);

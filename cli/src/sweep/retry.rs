@@ -116,6 +116,19 @@ async fn corrected_spec(
             note("data.files stays as it was submitted: changed data needs a new sweep");
         }
     }
+    if let Some(bytes) =
+        file.spec.resources.memory.filter(|bytes| {
+            Some(*bytes) > stored.resources.memory && stored.resources.memory.is_some()
+        })
+    {
+        let edited = super::edit::send(
+            &front.link,
+            sweep,
+            &[("resources.memory".to_owned(), format!("{bytes}B"))],
+        )
+        .await?;
+        note(&super::edit::describe(sweep, &edited.changes));
+    }
     stored.program = new;
     Ok(Some(stored.canonical()))
 }

@@ -9,6 +9,7 @@ use bonfire_serving::model::checkpoint_data::ending_of;
 
 use crate::args::{Global, LocalArgs, Run, Submit};
 use crate::connect::IfMissing;
+use crate::connect::console::{self, Console};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept};
 use crate::output::message::{Kind, tell};
@@ -21,7 +22,27 @@ use crate::sweep::{has_files, idle_gpus, optimism, refit, resume, spec, unfinish
 /// # Errors
 /// The spec is invalid, the fleet cannot be reached, or there is nothing to resume.
 pub async fn run(global: &Global, args: &Run) -> Outcome {
-    let file = spec::read_work(&args.work)?;
+    let mut file = spec::read_work(&args.work)?;
+    if args.work.spec().is_none() {
+        let has_retry = file.written().is_some_and(|text| text.contains("retry"));
+        file.spec
+            .program
+            .iter_mut()
+            .for_each(|program| program.runs_once = !has_retry && file.spec.search.is_none());
+        if !args.console.has_input() {
+            console::note_unused_input(
+                matches!(&args.work.program[..], [word] if ["bash", "sh", "zsh", "fish", "python", "python3", "ipython"].contains(&word.as_str())),
+            );
+        }
+    }
+    run_file(global, args, file).await
+}
+
+async fn run_file(global: &Global, args: &Run, mut file: SpecFile) -> Outcome {
+    let console = Console::new(args.console)?;
+    if args.console.has_input() {
+        super::console::prepare(&mut file.spec)?;
+    }
     spec::warn(&file);
     if !args.resume {
         file.check_data()?; // when resuming, the rows were already uploaded
@@ -38,6 +59,10 @@ pub async fn run(global: &Global, args: &Run) -> Outcome {
         args.store.as_deref(),
         async |front| {
             front.is_job = args.work.spec().is_none();
+            if args.console.has_input() {
+                let name = submit_to_workers(front, &file).await?;
+                return super::console::follow(front, &name, console).await;
+            }
             let ending = match args.resume {
                 true => resume::resume(front, &file).await?,
                 false => start(front, &file).await?,
@@ -67,8 +92,9 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
             resume: false,
             pool: None,
             store: None,
+            console: Default::default(),
         };
-        return self::run(global, &run).await;
+        return run_file(global, &run, spec::read_work(&args.work)?).await;
     }
     submit_file(global, &spec::read_work(&args.work)?, args.local).await
 }
@@ -100,20 +126,32 @@ pub async fn submit_file(global: &Global, file: &SpecFile, local: LocalArgs) -> 
     .await
 }
 
-async fn start(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Error> {
-    let external = file.spec.is_external();
-    if !external {
+async fn submit_to_workers(front: &mut Foreground, file: &SpecFile) -> Result<String, Error> {
+    if !file.spec.is_external() {
         front.start_workers(None).await?;
         front.check_fit(&file.spec).await?;
     }
+    for advice in bonfire_client::sweep::here::advice(file, front.needs_workers().await?) {
+        crate::output::note(&text::visible(&advice));
+    }
     let name = create(front, file).await?;
+    tell(
+        &Kind::Submitted { sweep: &name },
+        &format!("{name} is submitted to {}", front.link.place()),
+    );
+    Ok(name)
+}
+
+async fn start(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Error> {
+    let (name, external) = (
+        submit_to_workers(front, file).await?,
+        file.spec.is_external(),
+    );
     let limit = file
         .spec
         .search
         .as_ref()
         .map_or(Some(1), |search| search.limit.trials);
-    let submitted = format!("{name} is submitted to {}", front.link.place());
-    tell(&Kind::Submitted { sweep: &name }, &submitted);
     if external {
         front.share_external_trials(&name);
     }

@@ -51,6 +51,9 @@ pub struct NamedToken {
     /// Only for the role `submitter`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<UserLimits>,
+    /// The Unix account under which its programs run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
     /// Digest of the secret.
     digest: Digest,
     /// When it was created.
@@ -76,10 +79,10 @@ impl NamedToken {
     }
 
     /// Of two tokens with the same name, the one with the higher value counts: it was changed last. Coordinators of older versions pass
-    /// tokens on without `expires`; such a copy counts less.
-    fn last_change(&self) -> (WallMs, Digest, Option<WallMs>) {
+    /// tokens on without `expires` or `account`; such a copy counts less.
+    fn last_change(&self) -> (WallMs, Digest, Option<WallMs>, bool) {
         let time = self.revoked.unwrap_or(self.created);
-        (time, self.digest, self.expires)
+        (time, self.digest, self.expires, self.account.is_some())
     }
 
     /// The time for a new change. It is later than the last change, even if a coordinator whose clock is ahead has made that.
@@ -197,7 +200,13 @@ pub fn create_token(
     now: WallMs,
     expires: Option<WallMs>,
 ) -> Result<Token, TokensError> {
-    create_limited_token(data, name, (role, UserLimits::default()), now, expires)
+    create_limited_token(
+        data,
+        name,
+        (role, UserLimits::default(), None),
+        now,
+        expires,
+    )
 }
 
 /// Like [`create_token`]. The limits only count for the role `submitter`.
@@ -207,7 +216,7 @@ pub fn create_token(
 pub fn create_limited_token(
     data: &Path,
     name: &str,
-    (role, limits): (Role, UserLimits),
+    (role, limits, account): (Role, UserLimits, Option<String>),
     now: WallMs,
     expires: Option<WallMs>,
 ) -> Result<Token, TokensError> {
@@ -226,6 +235,7 @@ pub fn create_limited_token(
     let mut named_token = NamedToken {
         name: name.to_owned(),
         role,
+        account,
         limits: (role == Role::Submitter).then_some(limits),
         digest: digest(&token),
         created: now,

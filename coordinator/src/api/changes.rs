@@ -125,6 +125,7 @@ async fn take_all(
         if !is_admitted {
             changed.warnings.clear();
             if !steps.iter().all(only_stops) {
+                super::personal::check_steps(context, id, &stored, steps).await?;
                 // The last spec has the changes of all steps.
                 let last = plan.specs.last().map(|(_, spec)| spec);
                 check_limits(context, last.unwrap_or(&stored)).await?;
@@ -132,6 +133,9 @@ async fn take_all(
             for (stored, spec) in plan.specs {
                 let fleet = (&context.app, &context.pools);
                 let limits = spec.limits;
+                if limits.time != stored.limits.time {
+                    super::owners::check_time(context, &spec)?;
+                }
                 let kept = context
                     .app
                     .read_local(move |view| view.leader?.why_limits_stay(view.cluster, id, limits));

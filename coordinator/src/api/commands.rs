@@ -108,15 +108,22 @@ async fn submit_command(
     request: &Submit,
 ) -> Result<impl Fn(String) -> Command, CommandError> {
     check_name(&request.name)?;
+    let mut text = request.spec.clone();
     // The command refuses a spec that cannot be read.
-    if let Ok(spec) = Spec::from_canonical(&request.spec) {
+    if let Ok(sent) = Spec::from_canonical(&text) {
+        let mut spec = sent.clone();
+        super::personal::complete(context, &mut spec).await?;
+        super::owners::limit_time(context, &mut spec)?;
+        if spec != sent {
+            text = spec.canonical();
+        }
         check_limits(context, &spec).await?;
         if let (Some(replicator), Some(nodes)) = (&context.replicator, &context.nodes) {
             let checked = crate::replication::settings::check(replicator, nodes, &spec).await;
             checked.map_err(CommandError::InvalidRequest)?;
         }
     }
-    let spec = hidden_addresses::restore_in_spec(context, &request.spec).await;
+    let spec = hidden_addresses::restore_in_spec(context, &text).await;
     let spec = spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
     Ok(move |name| Command::SubmitSweep {
         request: request.request_id,

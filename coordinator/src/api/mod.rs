@@ -13,4 +13,5 @@ pub(crate) mod hidden_addresses;
 pub(crate) mod http;
 pub(crate) mod needed;
 pub(crate) mod owners;
+mod personal;
 pub(crate) mod stacks;

@@ -71,6 +71,48 @@ pub(crate) async fn check_limits(context: &Context, spec: &Spec) -> Result<(), C
     Ok(context.app.send(context.gpu_limits()).await?)
 }
 
+/// Gives a new spec without `limits.time` the operator's default, or else the maximum.
+pub(crate) fn limit_time(context: &Context, spec: &mut Spec) -> Result<(), CommandError> {
+    let limits = [
+        context.limits.trial_seconds_default,
+        context.limits.trial_seconds_max,
+    ];
+    if let Some(seconds) = limits
+        .into_iter()
+        .flatten()
+        .min()
+        .filter(|_| spec.limits.time.is_none() && !spec.is_external())
+    {
+        (spec.limits.time, spec.limits.is_from_fleet) = (
+            Some(bonfire_domain::spec::Millis(
+                u64::from(seconds.get()) * 1_000,
+            )),
+            true,
+        );
+    }
+    check_time(context, spec)
+}
+
+pub(crate) fn check_time(context: &Context, spec: &Spec) -> Result<(), CommandError> {
+    match context.limits.trial_seconds_max {
+        Some(max)
+            if !spec.is_external()
+                && spec
+                    .limits
+                    .time
+                    .is_none_or(|time| time.0 > u64::from(max.get()) * 1_000) =>
+        {
+            let text = format!(
+                "this fleet allows at most {max}s: lower it, and let the trial continue from its checkpoint"
+            );
+            Err(CommandError::Problems(vec![
+                bonfire_domain::spec::Problem::at_path("limits.time", text),
+            ]))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// How a dataset relates to the caller.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Claim {

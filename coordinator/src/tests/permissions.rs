@@ -142,7 +142,7 @@ async fn every_route_has_a_row_and_follows_it() {
 /// `tests/python/fleet/test_owners.py`. `~` stands for the path of MLflow's API.
 const OPEN_TO_SUBMITTERS: &str = "
     PUT /v1/blobs/: digest
-    POST /bonfire.v1.Control/: Submit ControlSweep ControlTrial Fork Change Ask Tell AddDataset AddArtifact DeleteCheckpoint
+    POST /bonfire.v1.Control/: Submit ControlSweep ControlTrial Fork Change Ask Tell AddDataset AddArtifact DeleteCheckpoint Attach
     POST /v1/: sweeps sweeps/a/ask sweeps/a/cancel trials/a/0/tell
     GET /v1/sources/: dataset dataset/consent
     PUT /v1/: sources/dataset features/view

@@ -7,6 +7,7 @@ pub mod data_files;
 pub mod files;
 pub mod findings;
 pub mod follow;
+pub mod here;
 pub mod job;
 mod left_out;
 pub mod old_rows;

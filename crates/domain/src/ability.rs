@@ -98,6 +98,20 @@ const KNOWN: &[Ability] = &[
         },
         lack: "run a command with metrics: wandb or parameter_file: upgrade them",
     },
+    Ability {
+        name: ATTACH,
+        is_needed: |spec| spec.program.as_ref().is_some_and(|one| one.console),
+        lack: "run an interactive job: upgrade them",
+    },
+    Ability {
+        name: "own-jobs",
+        is_needed: |spec| {
+            spec.program
+                .as_ref()
+                .is_some_and(|one| one.here.is_some() || one.account.is_some())
+        },
+        lack: "run a command in place or under an account: upgrade them",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 
@@ -113,6 +127,8 @@ pub const RAISED_LIMITS: &str = "raised-limits";
 /// It asks for the manifest of prepared rows again for each sweep, and so notices that `gc` has deleted them.
 pub const FRESH_MANIFESTS: &str = "fresh-manifests";
 
+/// It connects clients to running programs.
+pub const ATTACH: &str = "attach";
 /// It grows trees with `train.small_categories`.
 pub const SMALL_CATEGORIES: &str = "small-categories";
 

@@ -171,6 +171,14 @@ fn plan_step(
             step,
             parameters: changed,
         } => {
+            if let Some((key, why)) = sweep
+                .spec
+                .program
+                .as_ref()
+                .and_then(|program| program.why_only_one_trial(true))
+            {
+                return Err(PlanError::Invalid(format!("{key}: {why}")));
+            }
             let at_step = step.map_or_else(String::new, |step| format!("@{step}"));
             let checkpoint = format!("{}{at_step}", sweep.label_of(*parent));
             let (parent, step) = select::checkpoint(cluster, &checkpoint, false)?;

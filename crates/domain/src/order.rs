@@ -145,6 +145,11 @@ pub enum Order {
         id: AttemptId,
         limits: AttemptLimits,
     },
+    /// Open a stream with the number of this request, and connect it to the program of the attempt.
+    Attach {
+        id: AttemptId,
+        request: u64,
+    },
 }
 
 /// A member of an attempt, and how the others connect to it.

@@ -42,6 +42,10 @@ pub const PYTHON: &str = "python3";
 /// Label with a worker's [`Platform`].
 pub const PLATFORM: &str = "programs.platform";
 
+/// Label with the folders that a worker shares with its users' machines, separated by colons.
+pub const SHARED: &str = "programs.shared";
+/// Label of workers that run each program under the account of its user.
+pub const ACCOUNTS: &str = "programs.accounts";
 /// The label of workers that were built with LibTorch.
 pub const TORCH: &str = "torch";
 
@@ -428,6 +432,25 @@ fn check_worker_fit(
     let is_yes = |label: &str| labels.get(label).is_some_and(|value| value == "yes");
     if spec.program.is_some() && !is_yes(PROGRAMS) {
         return Err(Skip::NoWorkerForPrograms);
+    }
+    if let Some(program) = &spec.program {
+        match (&program.account, is_yes(ACCOUNTS)) {
+            (Some(_), false) => return Err(Skip::NoWorkerWithAccounts),
+            (None, true) => return Err(Skip::NoAccount),
+            _ => {}
+        }
+        let mut shared = labels
+            .get(SHARED)
+            .into_iter()
+            .flat_map(|all| all.split(':'))
+            .filter(|path| path.starts_with('/'));
+        if let Some(here) = &program.here
+            && !shared.any(|path| std::path::Path::new(&here.folder).starts_with(path))
+        {
+            return Err(Skip::NoWorkerWithFolder {
+                folder: here.folder.clone(),
+            });
+        }
     }
     // The workers of a pool have no such label before they start.
     if let Some(needed) = spec.build().and_then(|build| build.platform.as_ref())

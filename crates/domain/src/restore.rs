@@ -38,7 +38,8 @@ impl RestoreMark {
             | Order::StopAfterFailure { id }
             | Order::RaiseLimits { id, .. }
             | Order::Meet { id, .. }
-            | Order::Stacks { id, .. } => id,
+            | Order::Stacks { id, .. }
+            | Order::Attach { id, .. } => id,
             Order::Acknowledge { .. } | Order::Leave | Order::Stay => return,
         };
         *id = self.attempt(*id);

@@ -173,8 +173,12 @@ impl Session {
             }
             Order::UploadAgain { id, chunks } => vec![SessionAction::UploadAgain { id, chunks }],
             Order::Leave if self.leaving.is_some() && self.is_idle() => vec![SessionAction::Exit],
-            // `Stay` is for the worker's `Lifetime`, and the last two are for its supervisors.
-            Order::Leave | Order::Stay | Order::Discard { .. } | Order::RaiseLimits { .. } => {
+            // `Stay` is for the worker's `Lifetime`, and the last three are for its supervisors.
+            Order::Leave
+            | Order::Stay
+            | Order::Discard { .. }
+            | Order::RaiseLimits { .. }
+            | Order::Attach { .. } => {
                 vec![]
             }
             Order::Meet { id, peers } => match self.find_running(id) {

@@ -43,7 +43,7 @@ pub use fleet::{
     FleetDocument, NodeDocument, WorkerDocument, away_workers, closed_workers, lost_workers,
     workers,
 };
-pub use hidden::{hide_env, hide_env_of_model, without_env};
+pub use hidden::{hide_env, hide_env_of_model, without_env, without_shell};
 pub use holds::{HoldDocument, HoldKey, UnsavedDocument, notable_holds};
 pub use loading::LoadingDocument;
 pub use objective::ObjectiveDocument;

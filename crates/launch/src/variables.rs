@@ -37,6 +37,18 @@ pub fn worker_variables() -> BTreeMap<String, String> {
     texts.collect()
 }
 
+/// Whether a variable of a shell describes the GPUs, ranks or threads of the shell's own machine or job.
+fn is_of_other_job(name: &str) -> bool {
+    const NAMES: &str = "RANK LOCAL_RANK NODE_RANK GROUP_RANK WORLD_SIZE LOCAL_WORLD_SIZE MASTER_ADDR MASTER_PORT CUDA_DEVICE_ORDER HOSTNAME";
+    NAMES.split(' ').any(|known| known == name)
+        || ["SLURM_", "PET_", "TORCHELASTIC_", "OMPI_COMM_", "PMI_"]
+            .iter()
+            .any(|start| name.starts_with(start))
+        || ["_VISIBLE_DEVICES", "_NUM_THREADS"]
+            .iter()
+            .any(|end| name.ends_with(end))
+}
+
 fn is_named(program: &Program, name: &String) -> bool {
     program.env.contains_key(name)
         || program.env_names.contains(name)
@@ -56,6 +68,17 @@ impl Variables {
         threads: usize,
     ) -> Result<Variables, String> {
         let mut all = inherited(worker, program.image.is_some());
+        if let Some(here) = &program.here {
+            // The worker's own environment for Python would mix with the user's.
+            all.retain(|name, _| is_of_network(name));
+            all.extend(
+                here.shell
+                    .clone()
+                    .into_iter()
+                    .filter(|(name, _)| !is_of_other_job(name)),
+            );
+            all.insert("PWD".to_owned(), here.folder.clone());
+        }
         all.extend(THREADS.map(|name| (name.to_owned(), threads.to_string())));
         // Otherwise Python buffers its output.
         all.insert("PYTHONUNBUFFERED".to_owned(), "1".to_owned());

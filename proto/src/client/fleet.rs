@@ -49,6 +49,8 @@ pub struct Hello {
     pub restore: u32,
     /// A random number of the leader; 0 for earlier versions.
     pub instance: u64,
+    /// The Unix account of the token.
+    pub account: Option<String>,
 }
 
 /// A stream of JSON documents: new versions of a watched one, or the parts of a long one.
@@ -115,6 +117,7 @@ impl Fleet {
             node: reply.node,
             restore: reply.restore,
             instance: reply.instance,
+            account: Some(reply.account).filter(|name| !name.is_empty()),
         })
     }
 
@@ -325,7 +328,7 @@ impl Fleet {
         Ok(self.call_with_retries(send).await?.try_into()?)
     }
 
-    fn control(&self) -> ControlClient<AuthorizedChannel> {
+    pub(super) fn control(&self) -> ControlClient<AuthorizedChannel> {
         ControlClient::new(self.channel.clone())
             .max_decoding_message_size(DOCUMENT_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)

@@ -3,6 +3,7 @@
 //! Connections are opened by the first call, so only a successful call shows that a coordinator is running. Orders, heartbeats and simple
 //! calls share one connection. Reports and blobs use others, so that large transfers do not delay orders.
 
+mod attach;
 mod cause;
 mod error;
 mod fleet;

@@ -48,6 +48,10 @@ impl From<Order> for Message {
                 time_ms: limits.time.map(|time| time.0),
                 no_progress_ms: limits.no_progress.map(|time| time.0),
             }),
+            Order::Attach { id, request } => Message::Attach(pb::Attach {
+                attempt: Some(id.into()),
+                request,
+            }),
             Order::Stacks { id, request } => Message::CollectStacks(pb::CollectStacks {
                 attempt: Some(id.into()),
                 request,
@@ -153,6 +157,7 @@ fn to_u16(field: &'static str, value: u32) -> Result<u16, WireError> {
 
 pub(super) fn raise_limits(m: pb::RaiseLimits) -> Result<Order, WireError> {
     let limits = AttemptLimits {
+        is_from_fleet: false,
         time: m.time_ms.map(Millis),
         no_progress: m.no_progress_ms.map(Millis),
     };

@@ -152,6 +152,10 @@ impl TryFrom<pb::ToWorker> for ToWorker {
                 let id = attempt_id("take_back", Some(m))?;
                 ToWorker::Order(Order::TakeBack { id })
             }
+            Message::Attach(m) => ToWorker::Order(Order::Attach {
+                id: attempt_id("attach.attempt", m.attempt)?,
+                request: m.request,
+            }),
             Message::CollectStacks(m) => ToWorker::Order(Order::Stacks {
                 id: attempt_id("collect_stacks.attempt", m.attempt)?,
                 request: m.request,

@@ -17,7 +17,7 @@ const ORDERS: &[(&str, &str)] = &[
     ("coordinator/src/", "config observe+access replication app tracking blobs duties api server peers backups lib tests"),
     ("crates/engine/src/", "error+numbers device kernels metrics networks+optimise train trees+pretrained+custom builtin predict+export+speed lib"),
     ("worker/src/", "machine protocol gpus config agent+executor lib"),
-    ("worker/src/agent/", "error+greeting+link+stacks blobs+slot+health proxy outputs load supervisor unsent folder main_loop mod"),
+    ("worker/src/agent/", "error+greeting+link+rights+stacks blobs+slot+health proxy outputs load supervisor unsent folder main_loop mod"),
     ("worker/src/executor/", "allocator+sigterm+outbox+blob_client+checkpoint_files inbox trial peers builtin+program main mod"),
 ];
 

@@ -2,7 +2,7 @@
 
 use std::fs::{DirBuilder, File, Permissions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::WorkerId;
@@ -33,10 +33,17 @@ pub(super) struct DataFolder {
 impl DataFolder {
     pub fn open(config: &WorkerConfig) -> Result<DataFolder, WorkerError> {
         let path = config.data_dir.clone();
+        if config.accounts {
+            open_to_accounts(&path)
+                .map_err(|error| WorkerError::Refused(format!("--accounts: {error}")))?;
+        }
         let ownership = lock_folder(&path)?;
         // Absolute, because programs have another working directory.
         let spool = std::path::absolute(path.join("spool")).map_err(failed_at(path.clone()))?;
         kill_leftovers(&spool);
+        if config.accounts {
+            kill_leftovers(&spool.with_file_name(super::load::ACCOUNTS));
+        }
         make_private(&path)?;
         install_module(&path).map_err(failed_at(path.join("python")))?;
         let cache = Cache::open(&path.join("cache"), config.cache_bytes_max);
@@ -69,6 +76,31 @@ impl DataFolder {
 
 fn failed_at(path: PathBuf) -> impl FnOnce(io::Error) -> WorkerError {
     |source| WorkerError::Disk { path, source }
+}
+
+/// Lets users pass through the data folder to their own folders in it. They must not be able to replace any part of that path.
+fn open_to_accounts(dir: &Path) -> io::Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        return Err(io::Error::other("the worker must run as root"));
+    }
+    let parent = dir.join(super::load::ACCOUNTS);
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o711)
+        .create(&parent)?;
+    for above in parent.canonicalize()?.ancestors() {
+        let found = above.metadata()?;
+        // In a folder such as /tmp, the sticky bit protects the entries.
+        let is_open =
+            found.mode() & 0o022 != 0 && (found.mode() & 0o1000 == 0 || above.starts_with(dir));
+        if found.uid() != 0 || is_open || found.mode() & 0o001 == 0 {
+            return Err(io::Error::other(format!(
+                "{} must belong to root, and others must be able to pass through it, but not to change it: use chmod 711, or another --data",
+                above.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Locks the data folder, because two workers in one folder would delete each other's files.

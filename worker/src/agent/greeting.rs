@@ -5,7 +5,9 @@ use std::sync::LazyLock;
 
 use bonfire_domain::WorkerId;
 use bonfire_domain::order::{SlotInfo, WorkerInfo};
-use bonfire_domain::placement::{CPU, PLATFORM, PROGRAMS, PYTHON, TORCH, model_label};
+use bonfire_domain::placement::{
+    ACCOUNTS, CPU, PLATFORM, PROGRAMS, PYTHON, SHARED, TORCH, model_label,
+};
 use bonfire_domain::spec::Platform;
 
 use crate::config::WorkerConfig;
@@ -29,6 +31,23 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
         labels.insert(PLATFORM.to_owned(), OWN.to_string());
     }
     labels.extend(config.labels.clone());
+    labels.remove(ACCOUNTS);
+    labels.extend(
+        config
+            .accounts
+            .then(|| (ACCOUNTS.to_owned(), "yes".to_owned())),
+    );
+    if !config.shared.is_empty() {
+        // Clients resolve links, too. A disk may not be mounted yet.
+        let paths = config.shared.iter().map(|path| {
+            path.canonicalize()
+                .as_ref()
+                .unwrap_or(path)
+                .display()
+                .to_string()
+        });
+        labels.insert(SHARED.to_owned(), Vec::from_iter(paths).join(":"));
+    }
     let runs_programs = if config.programs { "yes" } else { "no" };
     let models = bonfire_engine::registered().into_iter();
     labels.extend(models.map(|name| (model_label(&name), "yes".to_owned())));

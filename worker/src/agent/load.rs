@@ -1,5 +1,6 @@
 //! Downloads what an attempt needs before its executor begins. Rows that do not fit into the cache are read later, in pieces.
 
+mod accounts;
 mod checkpoint;
 mod data_files;
 mod folder;
@@ -39,6 +40,7 @@ use data_files::SharedFiles;
 use folder::FolderLocks;
 use prepare::PreparedData;
 
+pub use accounts::{ACCOUNTS, Loaders};
 pub use data_files::DataFiles;
 pub use progress::{LoadProgress, Stage};
 
@@ -79,6 +81,7 @@ pub struct Host {
     pub cores: usize,
     /// Whether users' programs may run here.
     pub runs_programs: bool,
+    pub switches_accounts: bool,
     pub worker: WorkerId,
     pub address: AddressFinder,
     pub ports: Option<PortRange>,
@@ -92,6 +95,8 @@ pub struct Host {
 #[derive(Clone)]
 pub struct Loader {
     pub fetcher: BlobFetcher,
+    /// All that touches the files of its attempts must run with these.
+    pub rights: super::rights::Rights,
     /// That of the attempt for which this clone loads.
     pub progress: LoadProgress,
     host: Host,
@@ -123,6 +128,7 @@ impl Loader {
             files: Arc::new(SharedFiles::new(fetcher.clone())),
             fetcher,
             progress: LoadProgress::default(),
+            rights: Default::default(),
             host,
             agent,
             prepared: Arc::default(),

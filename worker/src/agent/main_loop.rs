@@ -27,7 +27,6 @@ use super::health::{self, Health};
 use super::link::event_queue::EventQueue;
 use super::link::{Link, LinkEvent, SharedReports};
 use super::load::LoaderRequest;
-use super::outputs::Outputs;
 use super::slot::SlotEvents;
 use super::supervisor::{SlotSupervisors, TaskResult};
 use super::unsent::{Unsent, UnsentFile};
@@ -77,7 +76,14 @@ pub async fn run(
             Some(unsent) => unsent.info.clone(),
             None => greeting::worker_info(&config, worker, &found.gpus),
         };
-        let (mut agent, mut inputs) = Agent::start(&config, info, &mut folder, found.gpus, health)?;
+        let (mut agent, mut inputs) = Agent::start(
+            &config,
+            info,
+            &mut folder,
+            found.gpus,
+            health,
+            unsent.is_some(),
+        )?;
         if let Some(unsent) = unsent {
             agent.adopt(unsent);
         }
@@ -89,7 +95,13 @@ pub async fn run(
         let joins_again =
             agent.joins_again && end.is_ok() && !has_unsent && !shutdown.is_cancelled();
         if matches!(end, Ok(WorkerEnd::Drained)) && agent.is_connected && !joins_again {
-            agent.outputs.finish(config.drain_max).await;
+            for loader in Vec::from_iter(agent.supervisors.loaders.all().cloned()) {
+                let (outputs, patience) = (loader.outputs(), config.drain_max);
+                let _ = loader
+                    .rights
+                    .run(async move { outputs.finish(patience).await })
+                    .await; // otherwise the files stay
+            }
         }
         agent.shut_down().await;
         if !joins_again {
@@ -117,7 +129,7 @@ struct Agent {
     lifetime: Lifetime,
     link: Link,
     /// Keeps the blobs of unacknowledged checkpoints, because the coordinator may have deleted them, and then asks for them again.
-    checkpoint_blobs: Pin,
+    checkpoint_blobs: Vec<Pin>,
     reports: SharedReports,
     event_queue: EventQueue,
     supervisors: SlotSupervisors,
@@ -130,7 +142,7 @@ struct Agent {
     _report_task: AbortOnDropHandle<()>,
     _cleanup_task: AbortOnDropHandle<()>,
     _keeper_task: AbortOnDropHandle<()>,
-    outputs: Outputs,
+
     is_connected: bool,
     was_connected: bool,
     must_exit: bool,
@@ -149,7 +161,12 @@ impl Agent {
         // Set when the worker is shutting down.
         let mut drain_deadline: Option<tokio::time::Instant> = None;
         loop {
-            let is_busy = !self.session.is_idle() || self.outputs.is_busy();
+            let is_busy = !self.session.is_idle()
+                || self
+                    .supervisors
+                    .loaders
+                    .all()
+                    .any(super::load::Loader::is_storing);
             let departure = self
                 .lifetime
                 .check(self.clock.now(), self.is_connected, is_busy);
@@ -271,6 +288,7 @@ impl Agent {
             }
             LinkEvent::Order(order) => match *order {
                 Order::RaiseLimits { id, limits } => self.supervisors.raise_limits(id, limits),
+                Order::Attach { id, request } => self.supervisors.attach(id, request),
                 Order::Discard { id } => {
                     let inputs = self.supervisors.discard(id);
                     self.step_all(inputs);
@@ -391,7 +409,13 @@ impl Agent {
         });
         let checkpoints = self.session.unacknowledged_checkpoints();
         let blobs = checkpoints.flat_map(|(_, checkpoint)| checkpoint.blobs());
-        self.checkpoint_blobs.replace(blobs.map(|blob| blob.digest));
+        let digests = Vec::from_iter(blobs.map(|blob| blob.digest));
+        self.checkpoint_blobs = self
+            .supervisors
+            .loaders
+            .all()
+            .map(|loader| loader.fetcher.cache.pin(digests.iter().copied()))
+            .collect();
         while self.link.has_room() {
             let events = self
                 .reports

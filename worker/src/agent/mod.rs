@@ -10,6 +10,7 @@ mod load;
 mod main_loop;
 mod outputs;
 mod proxy;
+mod rights;
 mod slot;
 mod stacks;
 mod supervisor;

@@ -57,6 +57,9 @@ pub struct Outputs {
     is_temporary: bool,
     /// See [`Record::fleet`].
     fleet: String,
+    /// See [`Record::seal`].
+    seal_key: Digest,
+    is_of_account: bool,
     last_filler: full_disk::LastFiller,
     tries: Arc<Mutex<keeper::Tries>>,
     is_storing: Arc<AtomicBool>,
@@ -93,10 +96,30 @@ impl Outputs {
             is_temporary: config.idle.is_some(),
             fleet: Digest::of(format!("outputs {}", config.token.expose()).as_bytes()).hex(),
             last_filler: Default::default(),
+            seal_key: Digest::of(format!("seals {}", config.token.expose()).as_bytes()),
+            is_of_account: false,
             tries: Arc::default(),
             is_storing: Arc::default(),
             deletions: TaskTracker::new(),
         }
+    }
+
+    /// The same for the data folder of an account.
+    pub fn of_account(&self, data: PathBuf, fetcher: BlobFetcher) -> Outputs {
+        Outputs {
+            data,
+            fetcher,
+            is_of_account: true,
+            tries: Arc::default(),
+            is_storing: Arc::default(),
+            ..self.clone()
+        }
+    }
+
+    fn seal(&self, Writer { id, trial, .. }: &Writer) -> Option<String> {
+        let text = serde_json::json!([id, trial]).to_string();
+        self.is_of_account
+            .then(|| blake3::keyed_hash(&self.seal_key.0, text.as_bytes()).to_string())
     }
 
     /// The record of an attempt that has not ended. `spool`: the attempt's folder.
@@ -108,6 +131,7 @@ impl Outputs {
         secrets: Vec<String>,
     ) -> Record {
         Record {
+            seal: self.seal(&writer),
             writer: Some(writer),
             spool: list::name_of(spool),
             fleet: self.fleet.clone(),
@@ -168,7 +192,12 @@ impl Outputs {
 
     /// Stores what the fleet takes. Returns what may be deleted.
     async fn settle(&self, folder: &mut Folder) -> (Permits, Report) {
-        let Some(writer) = folder.record.writer.clone() else {
+        let Some(writer) = folder
+            .record
+            .writer
+            .clone()
+            .filter(|writer| self.seal(writer) == folder.record.seal)
+        else {
             return (Permits::none(), Report::default());
         };
         let mut storing = Storing {

@@ -97,14 +97,18 @@ impl Proxy {
     ///
     /// # Errors
     /// There is no free port.
-    pub fn start(upstream: watch::Receiver<Option<Upstream>>) -> io::Result<Proxy> {
+    pub fn start(
+        upstream: watch::Receiver<Option<Upstream>>,
+        rights: &super::rights::Rights,
+    ) -> io::Result<Proxy> {
         let listener = std::net::TcpListener::bind(("127.0.0.1", 0))?;
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
         let listener = TcpListener::from_std(listener)?;
         let (clients, streams) = (Arc::default(), Arc::default());
-        let task = tokio::spawn(serve(
+        let task = rights.spawn(serve(
             listener,
+            rights.is_of_account(),
             Arc::clone(&clients),
             Arc::clone(&streams),
             upstream,
@@ -190,8 +194,20 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Whether the other end of a local connection belongs to the account of this thread.
+fn is_own(stream: &tokio::net::TcpStream) -> bool {
+    let (ends, uid) = (
+        stream.peer_addr().ok().zip(stream.local_addr().ok()),
+        nix::unistd::geteuid().as_raw(),
+    );
+    machine::sockets::all()
+        .iter()
+        .any(|socket| Some((socket.local, socket.remote)) == ends && socket.uid == uid)
+}
+
 async fn serve(
     listener: TcpListener,
+    is_of_account: bool,
     clients: Arc<Clients>,
     streams: Arc<Streams>,
     upstream: watch::Receiver<Option<Upstream>>,
@@ -202,6 +218,9 @@ async fn serve(
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
+        if is_of_account && !is_own(&stream) {
+            continue;
+        }
         // Otherwise the end of an answer may wait for an acknowledgement.
         let _ = stream.set_nodelay(true);
         let (clients, streams, upstream) =

@@ -1,5 +1,5 @@
 //! Manages the executor process of a slot. The process is reused after an attempt that ended normally, and replaced otherwise. A model
-//! on a GPU gets a process of its own.
+//! on a GPU, and a program with an account, get a process of their own.
 //!
 //! Each slot has its own task, which also checks the limits of the running attempt, and finds out why a process ended.
 
@@ -31,9 +31,9 @@ use self::watch::RunningProgram;
 use crate::config::ExecutorConfig;
 use crate::machine::clock;
 use crate::protocol::ends::before_uploads;
-use crate::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder, LocalGpu};
+use crate::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder};
 use crate::protocol::launch::Launch;
-use crate::protocol::leftovers::{kill_leftovers, remove_preloader};
+use crate::protocol::leftovers::kill_leftovers;
 
 pub use self::spawn::Spawner;
 pub use self::task::run_slot;
@@ -148,10 +148,10 @@ struct SlotState {
     /// Events that the agent has not taken yet. Nothing more is read from the process while there are any.
     unsent_events: Vec<(Option<AttemptId>, SlotEvent)>,
     must_replace: bool,
-    /// Environment variables for the process of the attempt or preparation, if that uses a GPU.
-    gpu_variables: Option<Vec<(String, String)>>,
-    /// Whether the process was started for a model on a GPU.
-    has_gpu: bool,
+    /// Environment variables for the process of the attempt or preparation, if that needs a process of its own.
+    own_variables: Option<Vec<(String, String)>>,
+    /// Whether the process was started with such variables.
+    is_single_use: bool,
 }
 
 impl SlotState {
@@ -167,8 +167,8 @@ impl SlotState {
             memory: 0,
             unsent_events: Vec::new(),
             must_replace: false,
-            gpu_variables: None,
-            has_gpu: false,
+            own_variables: None,
+            is_single_use: false,
         }
     }
 
@@ -176,22 +176,22 @@ impl SlotState {
         self.current.is_some() || self.preparing.is_some()
     }
 
-    /// The variables of the attempt or preparation that waits for a process, if it uses a GPU.
-    fn gpu_variables(&self) -> Option<&[(String, String)]> {
-        self.gpu_variables.as_deref().filter(|_| self.has_work())
+    /// The variables of the attempt or preparation that waits for a process of its own.
+    fn own_variables(&self) -> Option<&[(String, String)]> {
+        self.own_variables.as_deref().filter(|_| self.has_work())
     }
 
-    /// Must be called before an attempt or a preparation begins. Work on a GPU shares its process with no other work.
-    fn select_gpu(&mut self, gpu: Option<&LocalGpu>) {
-        if gpu.is_some() || self.gpu_variables().is_some() {
+    /// Must be called before an attempt or a preparation begins. Work with variables shares its process with no other work.
+    fn select_process(&mut self, variables: Option<Vec<(String, String)>>) {
+        if variables.is_some() || self.own_variables().is_some() {
             self.must_replace = true;
             self.end_attempt(AttemptEnd::Stopped); // ends a preparation for an earlier attempt
         }
-        self.gpu_variables = gpu.map(|gpu| gpu.variables.clone());
+        self.own_variables = variables;
     }
 
     fn launch(&self) -> Launch {
-        let variables = self.gpu_variables().unwrap_or_default();
+        let variables = self.own_variables().unwrap_or_default();
         self.config.launch.with_variables(variables)
     }
 
@@ -208,7 +208,7 @@ impl SlotState {
         }
         self.kill_reason = None;
         self.memory = 0;
-        self.has_gpu = self.gpu_variables().is_some();
+        self.is_single_use = self.own_variables().is_some();
         self.process = Some(process);
     }
 
@@ -231,7 +231,13 @@ impl SlotState {
     fn handle_order(&mut self, order: SlotOrder) {
         let order = match order {
             SlotOrder::Begin { begin, limits } => {
-                self.select_gpu(begin.gpu.as_ref());
+                let account = begin
+                    .program
+                    .as_ref()
+                    .and_then(|program| program.account.clone());
+                let of_account =
+                    account.map(|name| vec![(crate::machine::account::VARIABLE.to_owned(), name)]);
+                self.select_process(of_account.or(begin.gpu.clone().map(|gpu| gpu.variables)));
                 let now = Instant::now();
                 self.current = Some(CurrentAttempt {
                     id: begin.order.id,
@@ -268,7 +274,7 @@ impl SlotState {
         };
         match (&order, &mut self.current) {
             (ExecutorOrder::Prepare(job), _) => {
-                self.select_gpu(job.gpu.as_ref());
+                self.select_process(job.gpu.clone().map(|gpu| gpu.variables));
                 self.preparing = Some(job.key);
             }
             (ExecutorOrder::Meet(_), Some(current)) => current.stop_waiting(),
@@ -319,7 +325,7 @@ impl SlotState {
             let attempt = self.current.as_ref();
             if let Some(program) = attempt.and_then(|attempt| attempt.program.as_ref()) {
                 kill_leftovers(&program.spool);
-                remove_preloader(&program.spool, process.pid);
+                program.remove_preloader(process.pid);
             }
             let end = self.decide_end(status, process.kernel_oom(), &process.lines.last());
             tracing::warn!(slot = self.slot.0, ?status, %end, "an executor has ended");
@@ -343,6 +349,10 @@ impl SlotState {
     }
 
     fn handle_message(&mut self, mut message: ExecutorMessage) {
+        // A process that is about to be replaced has nothing to say about the next attempt.
+        if self.must_replace && self.is_single_use {
+            return;
+        }
         self.follow_ending(&mut message);
         let id = self.current.as_ref().map(|current| current.id);
         match &message {
@@ -362,15 +372,18 @@ impl SlotState {
                     let is_worn = process.attempts >= self.config.attempts_max
                         || (self.memory > self.config.idle_memory_max && !is_program);
                     // The failure of a program does not affect its executor.
-                    self.must_replace |= (!is_normal && !is_program) || is_worn || self.has_gpu;
+                    self.must_replace |=
+                        (!is_normal && !is_program) || is_worn || self.is_single_use;
                 }
             }
             // If an attempt ends before its data is prepared, the next one may already wait for other data.
             ExecutorMessage::Prepared { key, .. } if self.preparing == Some(*key) => {
                 self.preparing = None;
-                self.must_replace |= self.has_gpu;
+                self.must_replace |= self.is_single_use;
             }
             ExecutorMessage::Progress => return,
+            // The user of an account can control its executor, which must not supply the data of others.
+            ExecutorMessage::PreparedPiece { .. } if self.preparing.is_none() => return,
             _ => {}
         }
         self.unsent_events.push((id, SlotEvent::Executor(message)));

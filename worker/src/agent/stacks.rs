@@ -2,6 +2,8 @@
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -43,12 +45,17 @@ struct Frame {
 }
 
 /// The stacks of those processes that run Python. `work`: their working directory, which differs between the members of an attempt.
-pub async fn collect_stacks(pids: Vec<u32>, work: &Path, secrets: &[String]) -> Vec<ProcessStack> {
+pub async fn collect_stacks(
+    pids: Vec<u32>,
+    work: &Path,
+    secrets: &[String],
+    may_spy: bool,
+) -> Vec<ProcessStack> {
     let mut tasks = JoinSet::new();
     let with_file = pids.into_iter().map(|pid| (pid, stack_file(pid)));
     let python = with_file.filter(|(pid, file)| file.is_some() || is_python(*pid));
     for (pid, file) in python.take(PROCESSES_MAX) {
-        tasks.spawn(async move { (pid, threads_of(pid, file).await) });
+        tasks.spawn(async move { (pid, threads_of(pid, file, may_spy).await) });
     }
     let mut found = tasks.join_all().await;
     found.sort_by_key(|(pid, _)| *pid);
@@ -78,8 +85,8 @@ fn stack_file(pid: u32) -> Option<PathBuf> {
     found.map(|(link, _)| link)
 }
 
-async fn threads_of(pid: u32, file: Option<PathBuf>) -> Option<Vec<Thread>> {
-    match timeout(TIMEOUT, ask_py_spy(pid)).await {
+async fn threads_of(pid: u32, file: Option<PathBuf>, may_spy: bool) -> Option<Vec<Thread>> {
+    match timeout(TIMEOUT, async { may_spy.then(|| ask_py_spy(pid))?.await }).await {
         Ok(Some(threads)) => Some(threads),
         // It is not installed, or may not read other processes.
         _ => timeout(TIMEOUT, ask_process(pid, &file?)).await.ok()?,
@@ -96,7 +103,18 @@ async fn ask_py_spy(pid: u32) -> Option<Vec<Thread>> {
 }
 
 async fn ask_process(pid: u32, file: &Path) -> Option<Vec<Thread>> {
-    let mut file = File::open(file).ok()?;
+    // The process may have put something else behind its descriptor, which only the worker could read.
+    let found = File::options()
+        .read(true)
+        .custom_flags(libc::O_PATH)
+        .open(file)
+        .ok()?;
+    let owner = std::fs::metadata(format!("/proc/{pid}")).ok()?.uid();
+    found
+        .metadata()
+        .ok()
+        .filter(|file| file.is_file() && file.nlink() == 0 && file.uid() == owner)?;
+    let mut file = File::open(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()?;
     file.seek(SeekFrom::End(0)).ok()?;
     tree::send(pid, Signal::SIGURG);
     let (mut file, mut bytes) = (file.take(STACK_BYTES_MAX), Vec::new());

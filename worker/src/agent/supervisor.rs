@@ -1,6 +1,7 @@
 //! Supervises the attempt of each slot while it loads, runs, and uploads its checkpoints. Turns events of slots into inputs of the worker's
 //! state machine.
 
+mod attach;
 mod attempt;
 mod events;
 mod health;
@@ -29,8 +30,8 @@ use super::blobs::cache::Pin;
 use super::blobs::fetcher::FetchError;
 use super::health::Health;
 use super::link::SharedReports;
-use super::load::{Loaded, Loader, LoaderRequest, Stage};
-use super::outputs::{Outputs, Report};
+use super::load::{Loaded, LoaderRequest, Loaders, Stage};
+use super::outputs::Report;
 use super::slot::SlotOrder;
 use crate::protocol::frames::{Begin, ExecutorOrder};
 use crate::protocol::specs::SpecCache;
@@ -70,8 +71,7 @@ pub(super) enum TaskResult {
 /// All slots of this worker.
 pub(super) struct SlotSupervisors {
     supervisors: Vec<SlotSupervisor>,
-    outputs: Outputs,
-    loader: Loader,
+    pub(super) loaders: Loaders,
     reports: SharedReports,
     results: mpsc::Sender<TaskResult>,
     specs: SpecCache,
@@ -100,7 +100,7 @@ struct Preparing {
 impl SlotSupervisors {
     pub(super) fn new(
         orders: Vec<mpsc::Sender<SlotOrder>>,
-        loader: Loader,
+        loaders: Loaders,
         reports: SharedReports,
         results: mpsc::Sender<TaskResult>,
         health: Arc<Health>,
@@ -114,8 +114,7 @@ impl SlotSupervisors {
         };
         SlotSupervisors {
             supervisors: orders.into_iter().map(supervisor).collect(),
-            outputs: loader.outputs(),
-            loader,
+            loaders,
             reports,
             results,
             specs: SpecCache::default(),
@@ -141,9 +140,19 @@ impl SlotSupervisors {
             false => format!("[{}] ", id.attempt.member()),
         };
         let index = supervisor.attempts.len();
-        supervisor.attempts.push(ActiveAttempt::new(id, log_prefix));
+        supervisor
+            .attempts
+            .push(ActiveAttempt::new(id, log_prefix, self.loaders.own.clone()));
         let attempt = &mut supervisor.attempts[index];
         attempt.epoch = from.map_or(0.0, |from| from.epoch as f64);
+        let spec = spec.and_then(|spec| {
+            if let Some(program) = &spec.program {
+                attempt.loader = self
+                    .loaders
+                    .for_program(program.account.as_deref(), spec.has_image())?;
+            }
+            Ok(spec)
+        });
         let spec = match spec {
             Ok(spec) => spec,
             Err(detail) => {
@@ -153,17 +162,17 @@ impl SlotSupervisors {
         };
         attempt.limits = limits(&spec);
         attempt.retention = QueueRetention::new(&spec, &order);
-        attempt.devices = self.loader.gpus_of(&order, &spec);
+        attempt.devices = attempt.loader.gpus_of(&order, &spec);
         let has_checkpoint_files = order
             .from
             .as_ref()
             .is_some_and(|from| from.manifest.is_some());
         if order.dataset.is_none() && !has_checkpoint_files && spec.program.is_none() {
-            let begin = self.loader.begin_without_files(order);
+            let begin = attempt.loader.begin_without_files(order);
             return self.send_begin(slot, begin, Vec::new());
         }
-        attempt.spool = Some(self.loader.spool_of(&order));
-        let (mut loader, results) = (self.loader.clone(), self.results.clone());
+        attempt.spool = Some(attempt.loader.spool_of(&order));
+        let (mut loader, results) = (attempt.loader.clone(), self.results.clone());
         loader.progress = attempt.load_progress.clone();
         let (health, reports) = (Arc::clone(&self.health), self.reports.clone());
         let devices = attempt.devices.clone();
@@ -174,7 +183,13 @@ impl SlotSupervisors {
                     true => Some(allow_start(|| health.engine(), &reports, id, hand_backs).await?),
                     false => None,
                 };
-                let mut loaded = loader.load(order, &spec).await?;
+                let load = loader
+                    .rights
+                    .clone()
+                    .run(Box::pin(async move { loader.load(order, &spec).await }));
+                let mut loaded = load
+                    .await
+                    .map_err(|error| failed(Failure::Unusable, error))??;
                 if let Some(program) = &mut loaded.begin.program {
                     program.engine = engine;
                 }
@@ -369,8 +384,12 @@ impl SlotSupervisors {
 
     /// `is_full`: whether the disk is known to be full.
     fn make_room(&self, is_full: bool) {
-        let fetcher = self.loader.fetcher.clone();
-        tokio::spawn(async move { fetcher.make_room(is_full).await });
+        for loader in self.loaders.all() {
+            let fetcher = loader.fetcher.clone();
+            loader
+                .rights
+                .spawn(async move { fetcher.make_room(is_full).await });
+        }
     }
 
     /// An attempt, if it is still on this slot.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bonfire_domain::order::Peer;
 
 use super::sigterm;
-use crate::protocol::frames::{Decoder, ExecutorOrder};
+use crate::protocol::frames::{BlobSocket, Decoder, ExecutorOrder};
 
 /// Maximum number of bytes that are read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -33,6 +33,8 @@ struct State {
     end: Option<bool>,
     /// A new member list, which the attempt has not taken yet.
     peers: Option<Vec<Peer>>,
+    /// The sockets of clients that want to attach.
+    clients: Vec<BlobSocket>,
 }
 
 impl Inbox {
@@ -64,10 +66,12 @@ impl Inbox {
             // An order to end without a checkpoint overrides an earlier one with a checkpoint.
             ExecutorOrder::End { save } => state.end = Some(state.end.unwrap_or(true) && save),
             ExecutorOrder::Meet(peers) => state.peers = Some(peers),
+            ExecutorOrder::Attach(socket) => state.clients.push(socket),
             order => {
                 // Orders that the previous attempt did not see before its end must not affect this one.
                 if let ExecutorOrder::Begin(_) = order {
                     (state.end, state.peers) = (None, None);
+                    state.clients.clear();
                 }
                 state.queue.push_back(order);
             }
@@ -115,6 +119,10 @@ impl Inbox {
     pub fn wait_peers(&self, time: Duration) -> Option<Vec<Peer>> {
         let waits = |state: &mut State| state.peers.is_none() && state.end.is_none();
         self.wait_while(time, waits).peers.take()
+    }
+
+    pub fn take_clients(&self) -> Vec<BlobSocket> {
+        std::mem::take(&mut self.lock().clients)
     }
 
     pub fn has_new_peers(&self) -> bool {

@@ -23,6 +23,7 @@ use super::outbox::Outbox;
 use super::trial::Trial;
 use super::{program, sigterm};
 use crate::gpus;
+use crate::machine::account;
 use crate::machine::process::{lower_priority, memory, panic_text, tree};
 use crate::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder, PrepareOrder};
 use crate::protocol::specs::{SpecCache, with_parameters};
@@ -34,6 +35,12 @@ pub fn executor_main() -> ExitCode {
         && word == gpus::TASK_ARGUMENT
     {
         return gpus::task_main(task);
+    }
+    if let Ok(name) = std::env::var(account::VARIABLE)
+        && let Err(error) = account::Account::enter(&name)
+    {
+        eprintln!("executor: cannot use the account {name}: {error}");
+        return ExitCode::FAILURE;
     }
     // Otherwise `top` and others would show "exe", the name of the file by which it was started.
     let _ = nix::sys::prctl::set_name(c"bonfire");
@@ -126,7 +133,7 @@ impl Executor {
                 }
                 ExecutorOrder::Prepare(order) => self.prepare(&order),
                 // The inbox handles these itself.
-                ExecutorOrder::End { .. } | ExecutorOrder::Meet(_) => {}
+                ExecutorOrder::End { .. } | ExecutorOrder::Meet(_) | ExecutorOrder::Attach(_) => {}
             }
         }
     }
@@ -134,13 +141,16 @@ impl Executor {
     fn train(&mut self, begin: Begin) -> AttemptEnd {
         let sweep_spec = self.specs.read(&begin.order);
         let specs = sweep_spec.and_then(|spec| Ok((with_parameters(&spec, &begin.order)?, spec)));
-        let (spec, sweep_spec) = match specs {
+        let (mut spec, sweep_spec) = match specs {
             Ok(specs) => specs,
             Err(detail) => return failed(Failure::Unusable, detail),
         };
         if spec.program.is_some() || !spec.model.is_trees() {
             self.free_bins();
         }
+        spec.program
+            .iter_mut()
+            .for_each(|program| program.name_trial(&begin.order.label));
         let judged_metrics = sweep_spec.secondary_metrics().into_iter();
         let trial = Trial {
             spec,
@@ -155,7 +165,10 @@ impl Executor {
             outbox: &self.outbox,
         };
         if let (Some(program), Some(local)) = (&trial.spec.program, &trial.begin.program) {
-            return program::run(&trial, program, &sweep_spec, local, &mut self.preloader);
+            let end = program::run(&trial, program, &sweep_spec, local, &mut self.preloader);
+            // The executor of an account is not used again.
+            self.preloader.take_if(|_| local.account.is_some());
+            return end;
         }
         self.preloader = None;
         match trial.spec.model {

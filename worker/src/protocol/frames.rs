@@ -3,6 +3,8 @@
 //! A frame is a `u32` length (little-endian) followed by the message. Orders are sent to the executor's standard input, events come from
 //! its standard output, and its standard error is the log.
 
+mod codec;
+
 use std::ops::Range;
 use std::path::PathBuf;
 
@@ -16,8 +18,9 @@ use bonfire_domain::spec::DeviceSpec;
 use bonfire_domain::{AttemptId, Digest};
 use bonfire_launch::container::runtime::Engine;
 use bonfire_launch::ports::PortRange;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+pub use self::codec::{Decoder, FrameError, encode};
 
 /// Maximum size of a frame. A larger length means that the other side is broken.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
@@ -50,6 +53,8 @@ pub enum ExecutorOrder {
     },
     /// The addresses of the attempt's members. Comes when all are ready, and again when one is lost or joins.
     Meet(Vec<Peer>),
+    /// A client waits at this socket. Send its secret first; see `attach.rs` for the rest.
+    Attach(BlobSocket),
 }
 
 /// Start an attempt. All files that it needs are on this machine, except for rows that are read in pieces.
@@ -114,6 +119,7 @@ pub struct LocalProgram {
     pub image: Option<LocalBlob>,
     /// Set if it runs on several workers, each of which uploads its part of a checkpoint.
     pub blobs: Option<BlobSocket>,
+    pub account: Option<String>,
 }
 
 impl LocalProgram {
@@ -363,80 +369,6 @@ pub enum Content {
     Files {
         bytes: u64,
     },
-}
-
-/// Why a message cannot be encoded or decoded.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum FrameError {
-    #[error("frame of {found} bytes, at most {FRAME_BYTES_MAX} are allowed")]
-    TooLong { found: usize },
-    #[error("frame cannot be decoded: {0}")]
-    Postcard(String),
-}
-
-/// Appends a message as a frame.
-///
-/// # Errors
-/// [`FrameError::TooLong`]; `out` is unchanged then.
-pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) -> Result<(), FrameError> {
-    let start = out.len();
-    out.extend_from_slice(&[0; 4]);
-    let written = postcard::to_extend(message, std::mem::take(out));
-    *out = written.map_err(|e| FrameError::Postcard(e.to_string()))?;
-    let found = out.len() - start - 4;
-    match u32::try_from(found) {
-        Ok(length) if found <= FRAME_BYTES_MAX => {
-            out[start..start + 4].copy_from_slice(&length.to_le_bytes());
-            Ok(())
-        }
-        _ => {
-            out.truncate(start);
-            Err(FrameError::TooLong { found })
-        }
-    }
-}
-
-/// Decodes the messages from a pipe, which are read in pieces of any size.
-#[derive(Debug, Default)]
-pub struct Decoder {
-    buffer: Vec<u8>,
-    /// Number of bytes at the start of `buffer` that have been decoded.
-    decoded: usize,
-}
-
-impl Decoder {
-    /// Adds bytes from the pipe.
-    pub fn push(&mut self, bytes: &[u8]) {
-        if self.decoded == self.buffer.len() {
-            self.buffer.clear();
-            self.decoded = 0;
-        }
-        self.buffer.extend_from_slice(bytes);
-    }
-
-    /// The next complete message; `None` if more bytes are needed.
-    ///
-    /// # Errors
-    /// [`FrameError`]: the pipe must not be read any further.
-    pub fn next_message<T: DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
-        let rest = &self.buffer[self.decoded..];
-        let Some((length, body)) = rest.split_first_chunk::<4>() else {
-            return Ok(None);
-        };
-        let length = u32::from_le_bytes(*length) as usize;
-        if length > FRAME_BYTES_MAX {
-            return Err(FrameError::TooLong { found: length });
-        }
-        if body.len() < length {
-            self.buffer.drain(..self.decoded);
-            self.decoded = 0;
-            return Ok(None);
-        }
-        let message = postcard::from_bytes(&body[..length])
-            .map_err(|e| FrameError::Postcard(e.to_string()))?;
-        self.decoded += 4 + length;
-        Ok(Some(message))
-    }
 }
 
 #[cfg(test)]

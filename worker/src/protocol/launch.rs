@@ -56,6 +56,7 @@ impl Launch {
             .env(THREADS_VARIABLE, self.threads.to_string())
             // The token of the worker is not for users' code.
             .env_remove("BONFIRE_TOKEN")
+            .env_remove(crate::machine::account::VARIABLE)
             .envs(self.envs.iter().cloned())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -7,7 +7,6 @@ use std::path::Path;
 use bonfire_launch::variables::METRICS;
 use nix::sys::signal::Signal;
 
-use super::spool::preloader_folder;
 use crate::machine::process::tree::{CHECK_INTERVAL, send};
 
 /// Maximum number of checks. A process that hangs in a driver cannot be killed.
@@ -42,12 +41,4 @@ pub fn kill_leftovers(spool: &Path) {
         std::thread::sleep(CHECK_INTERVAL);
     }
     tracing::warn!("cannot kill a program that uses {}", spool.display());
-}
-
-/// Must be called if an executor has died during an attempt. Forks have the variables of the preloader, and not those of their trial.
-pub fn remove_preloader(spool: &Path, executor: u32) {
-    let folder = preloader_folder(spool, executor);
-    kill_leftovers(&folder);
-    // The next start of the worker deletes what is left.
-    let _ = fs::remove_dir_all(&folder);
 }

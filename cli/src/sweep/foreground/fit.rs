@@ -36,6 +36,10 @@ impl Foreground {
                 .flatten()
                 .map_err(Error::failed)?;
         }
+        let spec = &mut spec.clone();
+        if let Some(program) = &mut spec.program {
+            program.account = self.link.fleet.hello().await?.account;
+        }
         let resources = &spec.resources;
         let needs_special_worker = fit::needs_special_worker(spec);
         let runs_anywhere = resources.gpu == 0.0
@@ -91,6 +95,10 @@ impl Foreground {
                         "run the program that contains this model instead of bonfire"
                     }
                     Skip::UnusableGpu { .. } => "bonfire worker check tests the GPUs of a machine",
+                    Skip::NoWorkerWithFolder { .. } => {
+                        "work on a disk that the workers share, or run in a copy, without --here"
+                    }
+                    Skip::NoWorkerWithAccounts | Skip::NoAccount => "ask the operator of the fleet",
                     Skip::NoWorkerWithTorch => "build bonfire with --features torch",
                     _ => {
                         "change resources or train.device, or use a fleet that has them (--coordinator ADDR)"

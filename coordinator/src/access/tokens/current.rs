@@ -55,6 +55,7 @@ struct Valid {
     named: BTreeMap<Digest, Holder>,
     /// By name. Also those whose tokens have ended, because their sweeps go on.
     submitters: BTreeMap<String, UserLimits>,
+    accounts: BTreeMap<String, String>,
 }
 
 impl Valid {
@@ -89,6 +90,7 @@ impl Tokens {
             data: data.to_owned(),
             files: Mutex::default(),
             valid: watch::Sender::new(Valid {
+                accounts: BTreeMap::new(),
                 fleet,
                 named,
                 submitters,
@@ -123,6 +125,10 @@ impl Tokens {
         let limits = *self.0.valid.borrow().submitters.get(name)?;
         let name = name.to_owned();
         Some(Submitter { name, limits })
+    }
+
+    pub(crate) fn account(&self, name: &str) -> Option<String> {
+        self.0.valid.borrow().accounts.get(name).cloned()
     }
 
     /// The limit of GPUs of each user who has one.
@@ -179,6 +185,11 @@ impl Tokens {
             .map(|t| (t.name.clone(), t.limits.unwrap_or_default()))
             .collect();
         let found = Valid {
+            accounts: files
+                .named
+                .iter()
+                .filter_map(|token| Some((token.name.clone(), token.account.clone()?)))
+                .collect(),
             fleet,
             named,
             submitters,

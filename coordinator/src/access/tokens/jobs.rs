@@ -86,6 +86,7 @@ pub(crate) fn store(
         let token = random_token(&data.join(FILE))?;
         let named = NamedToken {
             limits: None,
+            account: None,
             name: format!("{PREFIX}{job}"),
             role: Role::Worker,
             digest: digest(&token),

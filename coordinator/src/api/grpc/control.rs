@@ -12,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
+use super::attach::{Attachments, Outgoing};
 use crate::access::caller::{CALLER, current};
 use crate::api::context::Context;
 use crate::api::documents::{self, DocumentError, Pieces};
@@ -25,12 +26,16 @@ const WATCH_PAUSE_MAX: Duration = Duration::from_secs(5);
 const WATCH_PAUSE_FACTOR: u32 = 10;
 
 pub(super) struct ControlService {
+    attachments: Attachments,
     context: Context,
 }
 
 impl ControlService {
-    pub(super) fn new(context: Context) -> ControlService {
-        ControlService { context }
+    pub(super) fn new(context: Context, attachments: Attachments) -> ControlService {
+        ControlService {
+            attachments,
+            context,
+        }
     }
 }
 
@@ -49,11 +54,23 @@ fn json_response(answer: &impl serde::Serialize) -> Result<Response<pb::Document
 
 #[tonic::async_trait]
 impl Control for ControlService {
+    type AttachStream = Outgoing;
+
+    async fn attach(
+        &self,
+        request: Request<tonic::Streaming<pb::Passage>>,
+    ) -> Result<Response<Outgoing>, Status> {
+        self.attachments
+            .attach(&self.context, request.into_inner())
+            .await
+    }
+
     async fn hello(
         &self,
         _: Request<pb::HelloRequest>,
     ) -> Result<Response<pb::HelloReply>, Status> {
         Ok(Response::new(pb::HelloReply {
+            account: crate::api::personal::account(&self.context).unwrap_or_default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: self.context.node(),
             restore: self.context.restore_mark.0,

@@ -1,5 +1,6 @@
 //! The gRPC services. Only this module of the coordinator uses generated message types.
 
+mod attach;
 mod control;
 mod status;
 mod worker;
@@ -44,10 +45,14 @@ impl Readiness {
 
 /// All gRPC services: those of bonfire, health and reflection.
 pub(crate) async fn routes(context: &Context) -> (Routes, Readiness) {
-    let control = ControlServer::new(control::ControlService::new(context.clone()))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(DOCUMENT_BYTES_MAX);
-    let worker = WorkerServer::new(worker::WorkerService::new(context.clone()))
+    let attachments = attach::Attachments::default();
+    let control = ControlServer::new(control::ControlService::new(
+        context.clone(),
+        attachments.clone(),
+    ))
+    .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    .max_encoding_message_size(DOCUMENT_BYTES_MAX);
+    let worker = WorkerServer::new(worker::WorkerService::new(context.clone(), attachments))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let (reporter, health_service) = tonic_health::server::health_reporter();

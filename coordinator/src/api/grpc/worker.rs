@@ -25,6 +25,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::events::EventChecks;
+use super::attach::{Attachments, Outgoing};
 use crate::access::caller::caller;
 use crate::access::tokens::jobs::job_of;
 use crate::api::context::Context;
@@ -36,6 +37,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 const UNACKNOWLEDGED_MAX: usize = 16;
 
 pub(super) struct WorkerService {
+    attachments: Attachments,
     context: Context,
     /// The number for the next control stream.
     next_stream: AtomicU64,
@@ -43,8 +45,9 @@ pub(super) struct WorkerService {
 }
 
 impl WorkerService {
-    pub(super) fn new(context: Context) -> WorkerService {
+    pub(super) fn new(context: Context, attachments: Attachments) -> WorkerService {
         WorkerService {
+            attachments,
             context,
             next_stream: AtomicU64::new(0),
             leases: Mutex::default(),
@@ -54,6 +57,15 @@ impl WorkerService {
 
 #[tonic::async_trait]
 impl Worker for WorkerService {
+    type AnswerStream = Outgoing;
+
+    async fn answer(
+        &self,
+        request: Request<tonic::Streaming<pb::Passage>>,
+    ) -> Result<Response<Outgoing>, Status> {
+        self.attachments.answer(request.into_inner()).await
+    }
+
     type SessionStream = Orders;
 
     async fn session(

@@ -218,6 +218,9 @@ async fn admit_received(
     received: &mut Received,
 ) -> Result<(Admitted, Option<Digest>), CommandError> {
     let mut spec = received.spec.clone();
+    spec.program
+        .iter_mut()
+        .for_each(|program| program.account = crate::api::personal::account(context));
     let read = context.app.read(move |view| {
         let found = written::name_versions(&mut spec, view.cluster.library());
         (spec, found)

@@ -22,7 +22,7 @@ const LEVELS_MAX: usize = 3;
 /// Makes paths in a virtual environment of the project absolute, since it is not uploaded. Returns its folder. A `setup` command or an
 /// image provides its own.
 pub fn use_environment(folder: &Path, program: &mut Program) -> Option<PathBuf> {
-    if program.setup.is_some() || program.image.is_some() {
+    if program.setup.is_some() || program.here.is_some() || program.image.is_some() {
         return None;
     }
     let root = root_of(folder, program);
@@ -64,7 +64,12 @@ pub fn use_product(folder: &Path, program: &mut Program) {
 /// What is missing, at its position in the spec.
 pub fn check(file: &SpecFile) -> Result<(), Error> {
     let files = file.program_files()?;
-    let Some(program) = &file.spec.program else {
+    let Some(program) = file
+        .spec
+        .program
+        .as_ref()
+        .filter(|program| program.here.is_none())
+    else {
         return Ok(());
     };
     let problem = |key, message| Err(file.problems(vec![Problem::at_path(key, message)]));
@@ -159,6 +164,9 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
     }));
     let is_file = |value: &str| value.starts_with('/') && Path::new(value).exists();
     warnings.extend(secret_warnings(&with_shell(program).0, is_file));
+    if program.here.is_some() {
+        return warnings;
+    }
     if let Some(first) = files.private().first() {
         let names = Vec::from_iter(
             files
@@ -204,6 +212,9 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
     let (mut program, problems) = with_shell(program);
     if !problems.is_empty() {
         return Err(file.problems(problems));
+    }
+    if let Some(here) = &mut program.here {
+        super::here::take_shell(here, client.fleet.token().expose());
     }
     if let Some(written) = &mut program.build {
         written.platform = build::run(client, file, written).await?;

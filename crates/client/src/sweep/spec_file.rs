@@ -76,6 +76,11 @@ impl SpecFile {
             .and_then(|found| program::use_environment(folder, found));
         if let Some(found) = &mut spec.program {
             program::use_product(folder, found);
+            let root = super::files::root_of(folder, found);
+            found
+                .here
+                .iter_mut()
+                .for_each(|here| here.folder = root.display().to_string());
         }
         let data = spec.data.as_ref();
         let find = |key: &str, written: Option<&String>| {
@@ -122,7 +127,12 @@ impl SpecFile {
     /// # Errors
     /// Files cannot be read or are too large.
     pub fn program_files(&self) -> Result<Files, Error> {
-        let Some(program) = &self.spec.program else {
+        let Some(program) = self
+            .spec
+            .program
+            .as_ref()
+            .filter(|program| program.here.is_none())
+        else {
             return Ok(Files::default());
         };
         Files::find(self.folder(), program, super::job::is_in_home(self)).map_err(

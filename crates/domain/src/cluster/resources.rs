@@ -15,7 +15,7 @@ impl Cluster {
             return Ok(());
         }
         let problem = format!(
-            "workers, device and virtual shards cannot change while a trial runs: pause the sweep (bonfire sweep pause {}), wait until its \
+            "workers, memory, device and virtual shards cannot change while a trial runs: pause the sweep (bonfire sweep pause {}), wait until its \
              trials have saved, and try again",
             sweep.name
         );

@@ -80,6 +80,12 @@ fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
     let (Some(old), Some(mut new)) = (&mut spec.program, corrected.program) else {
         return Err(refused("only a command and its files can be replaced"));
     };
+    if new.here.is_some() != old.here.is_some() {
+        return Err(refused(
+            "a retry cannot move a sweep into or out of your own folder: repeat its workdir",
+        ));
+    }
+    new.account = old.account.take();
     (new.by_steps, new.pauses) = (old.by_steps, old.pauses);
     // The data stays, but may be read in the other way. A client that sends none does not know these settings.
     if new.data_files.is_empty() || old.data_files.is_empty() {

@@ -14,6 +14,16 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
     let (sweep, trial) = (cluster.sweep(id.trial.sweep)?, cluster.current(id)?);
     // A trial that trains longer than its sweep has a spec of its own.
     let spec = match sweep.spec_of(trial) {
+        // Only a named token has an account. The coordinator's own sweeps have specs from deployments, which users can write.
+        own if sweep.owner().is_none()
+            && own.program.iter().any(|program| program.account.is_some()) =>
+        {
+            let mut own = own.into_owned();
+            own.program
+                .iter_mut()
+                .for_each(|program| program.account = None);
+            own.canonical()
+        }
         Cow::Borrowed(_) => sweep.spec_text.to_string(),
         Cow::Owned(extended) => extended.canonical(),
     };
@@ -53,6 +63,10 @@ pub(super) fn stop(cluster: &Cluster, id: AttemptId, save: bool) -> Order {
 }
 
 impl Leader {
+    pub fn can_attach(&self, worker: WorkerId) -> bool {
+        self.abilities()(worker).has(crate::ability::ATTACH)
+    }
+
     /// Warns if running trials of a sweep would not take these limits from an edit.
     pub fn why_limits_stay(
         &self,

@@ -25,6 +25,8 @@ pub struct Needs {
     abilities: Abilities,
     is_program: bool,
     has_image: bool,
+    has_account: bool,
+    folder: Option<String>,
     platform: Option<Platform>,
     custom_model: Option<String>,
     uses_torch: bool,
@@ -56,6 +58,11 @@ impl Needs {
             abilities: Abilities::needed_by(spec),
             is_program: spec.program.is_some(),
             has_image: spec.has_image(),
+            has_account: spec.program.iter().any(|program| program.account.is_some()),
+            folder: spec
+                .program
+                .as_ref()
+                .and_then(|program| Some(program.here.as_ref()?.folder.clone())),
             platform: spec.build().and_then(|build| build.platform.clone()),
             custom_model: match &spec.model {
                 ModelSpec::Custom { name, .. } => Some(name.clone()),

@@ -36,6 +36,14 @@ pub enum Skip {
     NoWorkerWithMemory { bytes: u64 },
     #[error("no worker runs commands: they were started with --no-programs, or are older versions")]
     NoWorkerForPrograms,
+    #[error("no worker has the folder {folder} (bonfire worker --shared)")]
+    NoWorkerWithFolder { folder: String },
+    #[error("no worker has --accounts, which the programs of a token with an account need")]
+    NoWorkerWithAccounts,
+    #[error(
+        "no worker has permission to run programs for a token without an account (bonfire token create --account)"
+    )]
+    NoAccount,
     #[error("no worker has the model {name:?}")]
     NoWorkerWithModel { name: String },
     /// Each worker lacks one of these, although others may have it.

@@ -82,6 +82,7 @@ pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> 
     {
         (program.command, program.groups) = (command.clone(), groups.clone());
     }
+    program.name_trial(&sweep.label_of(trial.number));
     let has_resumed = last.from_step > 0
         || trial
             .checkpoints

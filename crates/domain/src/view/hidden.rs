@@ -27,7 +27,17 @@ pub fn hide_env(parent: &mut Value) -> bool {
     }
 }
 
-/// The same for a canonical spec.
+/// A canonical spec without the variables of the shell, which nobody may see.
+pub fn without_shell(canonical: String) -> String {
+    let mut spec: Value = serde_json::from_str(&canonical).unwrap_or_default();
+    match spec.pointer_mut("/program/here/shell") {
+        Some(shell) => *shell = serde_json::json!({}),
+        None => return canonical,
+    }
+    spec.to_string()
+}
+
+/// [`hide_env`] for a canonical spec.
 pub fn without_env(canonical: &str) -> String {
     let mut spec: Value = serde_json::from_str(canonical).unwrap_or_default();
     if !spec.get_mut("program").is_some_and(hide_env) {

@@ -51,6 +51,9 @@ impl SpecText {
             return None;
         }
         wanted.objective.value = stored.objective.value;
+        if stored.limits.is_from_fleet && wanted.limits.time.is_none() {
+            (wanted.limits.time, wanted.limits.is_from_fleet) = (stored.limits.time, true);
+        }
         let limits = Limits::between(&stored, &wanted);
         wanted.train.epochs = stored.train.epochs;
         if let (Some(old), Some(new)) = (&stored.search, &mut wanted.search) {

@@ -90,6 +90,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             labels: BTreeMap::new(),
         },
         limits: AttemptLimits {
+            is_from_fleet: false,
             time: None,
             no_progress: (!noop).then_some(Millis(600_000)),
         },

@@ -12,7 +12,7 @@ use crate::excerpt::shorten;
 pub use resources::is_placement_key;
 
 /// The keys and groups that can change.
-const KEYS: [&str; 12] = [
+const KEYS: [&str; 13] = [
     "resources.priority",
     "resources.preempt",
     "resources.preemptible",
@@ -23,6 +23,7 @@ const KEYS: [&str; 12] = [
     "search.confirm",
     "resources.workers",
     "resources.gpu",
+    "resources.memory",
     "train.device",
     "train.virtual_shards",
 ];
@@ -68,7 +69,10 @@ impl Spec {
         spec.resources.priority = checked.resources.priority;
         spec.resources.preempt = checked.resources.preempt;
         spec.resources.preemptible = checked.resources.preemptible;
+        spec.resources.memory = checked.resources.memory;
         spec.limits = checked.limits;
+        spec.limits.is_from_fleet =
+            self.limits.is_from_fleet && spec.limits.time == self.limits.time;
         let only_before_training = resources::take(&mut spec, &checked, overrides).err();
         let mut next = Vec::new();
         if let (Some(search), Some(checked)) = (&mut spec.search, checked.search) {
@@ -105,7 +109,7 @@ fn why_fixed(spec: &Spec, path: &str) -> Option<String> {
             "cannot change here: raise it in the spec and use bonfire run SPEC --resume, or train one trial longer with bonfire trial resume --epochs"
         } else if is_known {
             return Some(format!(
-                "cannot change while a sweep runs; these can: {}",
+                "cannot be changed after submission; these can: {}",
                 KEYS.join(", ")
             ));
         } else {
@@ -312,7 +316,7 @@ mod tests {
             (
                 MLP,
                 "data.batch=8",
-                "data.batch: cannot change while a sweep runs; these can",
+                "data.batch: cannot be changed after submission; these can",
             ),
             (
                 MLP,

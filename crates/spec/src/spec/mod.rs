@@ -87,7 +87,7 @@ pub use pretrained::{PretrainedSpec, TrainedPart};
 pub(crate) use probe::{candidates, meet_conditions};
 pub use problem::{Pos, Problem, render_problems};
 pub use program::{
-    Build, EPOCHS, FileSource, Piece, Platform, PrintedMetrics, Program, RESUME, Workdir,
+    Build, EPOCHS, FileSource, Here, Piece, Platform, PrintedMetrics, Program, RESUME, Workdir,
     parameter_names, pieces, prefix_of_all,
 };
 pub use schema::json_schema;
@@ -327,6 +327,9 @@ fn is_one(workers: &u16) -> bool {
 pub struct AttemptLimits {
     pub time: Option<Millis>,
     pub no_progress: Option<Millis>,
+    /// Whether `time` is the operator's default, and not from the spec.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_from_fleet: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ mod arguments;
 mod build;
 mod data;
 mod env;
+mod here;
 mod printed;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ pub(super) use arguments::{check_placeholders, places};
 pub use build::{Build, Platform};
 pub(super) use data::DATA_KEYS;
 pub use data::FileSource;
+pub use here::Here;
 pub use printed::PrintedMetrics;
 
 /// The program of a trial.
@@ -96,6 +98,18 @@ pub struct Program {
     /// `checkpoint.every`, if the spec has it. Only the crates for Rust programs follow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint_every: Option<Period>,
+    /// Set with [`Workdir::Here`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub here: Option<Here>,
+    /// The Unix account of the token that has submitted the program. Only the coordinator sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
+    /// Whether input and output are those of the client (`run -i`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub console: bool,
+    /// Whether a failure counts at once, without an attempt on another machine.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runs_once: bool,
 }
 
 /// The working directory of the processes that run one trial on one machine.
@@ -106,6 +120,8 @@ pub enum Workdir {
     Separate,
     /// They have the same, as under `torchrun`.
     Shared,
+    /// All trials run in the user's own folder.
+    Here,
 }
 
 impl Program {
@@ -126,6 +142,15 @@ impl Program {
     /// Takes what was added to the program of a sweep when it was submitted, or later.
     pub(super) fn complete_from(&mut self, stored: &Program) {
         self.archive = stored.archive;
+        (self.account, self.runs_once) = (stored.account.clone(), stored.runs_once);
+        if let Some((own, stored)) = self
+            .here
+            .as_mut()
+            .zip(stored.here.as_ref())
+            .filter(|(own, stored)| own.folder == stored.folder)
+        {
+            own.clone_from(stored);
+        }
         self.image_file = stored.image_file;
         self.image_digest.clone_from(&stored.image_digest);
         self.data_files.clone_from(&stored.data_files);
@@ -242,11 +267,13 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
                 message,
             );
         }
+        program.here = (program.workdir == Some(Workdir::Here)).then(Here::default);
         check_keep(root, program, sink);
         check_checkpoint_files(root, program, sink);
         check_image(root, program, sink);
         data::check(root, program, sink);
     }
+    here::check(root, spec, sink);
     let mut secrets = spec.program.iter().flat_map(|program| &program.secrets);
     if secrets.any(|name| name.contains('=')) {
         let message = "must contain only names: set the values in the environment of the workers";
@@ -275,7 +302,7 @@ fn check_checkpoint_files(root: &Node, program: &Program, sink: &mut Sink) {
             "is outside the working directory of the program, where trials would overwrite each other's files; let the program write to a relative path"
         } else if name.is_none_or(|name| name == "**") {
             "names no file or folder; write a pattern such as out/last.pt or out/checkpoint-*"
-        } else if pattern.contains(['{', '}']) {
+        } else if program.has_other_braces(pattern) {
             "cannot have placeholders or braces; write * for a part that varies"
         } else {
             continue;

@@ -35,11 +35,13 @@ fn orders_round_trip() {
     check_round_trip(Order::Stay);
     check_round_trip(Order::Discard { id: ID });
     let limits = AttemptLimits {
+        is_from_fleet: false,
         time: Some(Millis(7)),
         no_progress: None,
     };
     check_round_trip(Order::RaiseLimits { id: ID, limits });
     check_round_trip(Order::TakeBack { id: ID });
+    check_round_trip(Order::Attach { id: ID, request: 9 });
     check_round_trip(Order::Stacks { id: ID, request: 9 });
     let parameters = [
         ("optimizer.lr".to_owned(), Value::Real(0.1)),

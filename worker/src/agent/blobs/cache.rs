@@ -84,6 +84,17 @@ impl Cache {
         })
     }
 
+    /// A cache with the same limit in another folder, which the caller creates.
+    pub fn another(&self, dir: PathBuf) -> Cache {
+        Cache {
+            inner: Arc::new(Inner {
+                dir,
+                bytes_max: self.inner.bytes_max,
+                state: Mutex::default(),
+            }),
+        }
+    }
+
     /// The path of a blob, whether or not it exists.
     pub fn path(&self, digest: Digest) -> PathBuf {
         self.inner.dir.join(digest.hex())

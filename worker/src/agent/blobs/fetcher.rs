@@ -51,7 +51,7 @@ pub enum FetchError {
 #[derive(Clone)]
 pub struct BlobFetcher {
     pub cache: Cache,
-    upstream: watch::Receiver<Option<Upstream>>,
+    pub upstream: watch::Receiver<Option<Upstream>>,
     seed: u64,
     /// The bytes of files that all clones have uploaded.
     pub sent_bytes: Arc<AtomicU64>,

@@ -93,14 +93,15 @@ async fn serve(listener: UnixListener, transfers: Arc<Transfers>) {
     tasks.spawn(Arc::clone(&transfers).keep_uploads());
     loop {
         tokio::select! {
-            _ = tasks.join_next() => {}
-            accepted = listener.accept(), if tasks.len() <= CONNECTIONS_MAX => match accepted {
-                Ok((stream, _)) => {
-                    tasks.spawn(Arc::clone(&transfers).answer(stream));
+                    _ = tasks.join_next() => {}
+                    accepted = listener.accept(), if tasks.len() <= CONNECTIONS_MAX => match accepted {
+                        Ok((stream, _)) if stream.peer_cred().is_ok_and(|peer| peer.uid() != nix::unistd::geteuid().as_raw()) => {}
+        Ok((stream, _)) => {
+                            tasks.spawn(Arc::clone(&transfers).answer(stream));
+                        }
+                        Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                    },
                 }
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
-            },
-        }
     }
 }
 

@@ -22,6 +22,10 @@ impl Loader {
         self.host.outputs.clone()
     }
 
+    pub fn is_storing(&self) -> bool {
+        self.host.outputs.is_busy()
+    }
+
     /// How many members of an attempt on this worker have a lower rank than this one.
     pub(super) fn members_before(&self, order: &StartOrder) -> usize {
         let here = order
@@ -57,7 +61,12 @@ impl Loader {
         let record = self.host.outputs.record(
             writer,
             &self.spool_of(order),
-            program.keep.clone(),
+            // In place, the trial's folder only has copies of what `keep` names, and what belongs to checkpoints.
+            if program.here.is_some() {
+                Some(vec!["**".to_owned()])
+            } else {
+                program.keep.clone()
+            },
             program.secrets.clone(),
         );
         let folder = Folder::new(&path, record);

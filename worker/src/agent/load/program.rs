@@ -71,6 +71,7 @@ impl Loader {
             worker_dir,
             mlflow_variables,
             secrets: program.secrets.clone(),
+            account: program.account.clone(),
             image,
             ..LocalProgram::default()
         })

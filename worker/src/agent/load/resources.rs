@@ -119,6 +119,10 @@ impl Loader {
             .filter(|_| spec.build().is_some() && !spec.has_image())
         {
             local.kernel_variables = gpu.variables;
+            // The worker's compiled kernels are not for users to change.
+            local
+                .kernel_variables
+                .retain(|(name, _)| local.account.is_none() || !name.contains("CACHE"));
         }
         // Each member sees the GPUs of all members on this machine, and selects its own by its local rank.
         let mut slots: Vec<SlotInfo> = Vec::new();

@@ -38,6 +38,7 @@ impl Agent {
         folder: &mut DataFolder,
         gpus: Vec<Gpu>,
         health: Health,
+        has_unsent: bool,
     ) -> Result<(Agent, Inputs), WorkerError> {
         let worker = info.worker;
         // Only now, so that a start that fails early keeps the id that the coordinator knows.
@@ -73,7 +74,7 @@ impl Agent {
                 .run(link.upstream.clone(), seed.rotate_left(17)),
         );
         let (request_sender, loader_requests) = mpsc::channel(QUEUE_MAX);
-        let checkpoint_blobs = cache.pin([]);
+
         let (disk_sender, disk_error) = watch::channel(None);
         let data_dir = config.data_dir.clone();
         tokio::spawn(watch_disk(data_dir, cache.clone(), disk_sender));
@@ -88,6 +89,7 @@ impl Agent {
             gpus: gpus.into(),
             cores,
             runs_programs: config.programs,
+            switches_accounts: config.accounts,
             worker,
             encrypts: config.token.authority().is_some(),
             address: AddressFinder {
@@ -96,7 +98,10 @@ impl Agent {
             },
             ports: config.ports,
             proxy: match config.programs {
-                true => Some(Proxy::start(link.upstream.clone()).map_err(WorkerError::Start)?),
+                true => Some(
+                    Proxy::start(link.upstream.clone(), &Default::default())
+                        .map_err(WorkerError::Start)?,
+                ),
                 false => None,
             },
         };
@@ -113,10 +118,10 @@ impl Agent {
             session,
             lifetime,
             link,
-            checkpoint_blobs,
+            checkpoint_blobs: Vec::new(),
             supervisors: SlotSupervisors::new(
                 order_senders,
-                loader,
+                crate::agent::load::Loaders::new(loader, has_unsent),
                 reports.clone(),
                 result_sender,
                 Arc::clone(&health),
@@ -134,8 +139,7 @@ impl Agent {
             health,
             _report_task: AbortOnDropHandle::new(report_task),
             _cleanup_task: AbortOnDropHandle::new(cleanup_task),
-            _keeper_task: AbortOnDropHandle::new(tokio::spawn(outputs.clone().keep())),
-            outputs,
+            _keeper_task: AbortOnDropHandle::new(tokio::spawn(outputs.keep())),
             is_connected: false,
             was_connected: false,
             must_exit: false,

@@ -35,6 +35,8 @@ pub struct Record {
     pub spool: String,
     /// A digest of the worker's token. Another fleet has the same ids.
     pub fleet: String,
+    /// In the folder of an account, it proves that the user has not named another trial as the writer.
+    pub seal: Option<String>,
     /// `keep` and `secrets` in the spec, and a digest of the values of the secrets.
     pub keep: Option<Vec<String>>,
     pub secrets: Vec<String>,

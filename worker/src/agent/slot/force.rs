@@ -12,7 +12,6 @@ use super::cause::KillReason;
 use super::{CurrentAttempt, SlotState};
 use crate::machine::process::tree::send;
 use crate::protocol::frames::{ExecutorMessage, ExecutorOrder};
-use crate::protocol::leftovers::remove_preloader;
 
 /// How long an executor that must end may neither store nor send anything: if it runs a program, and otherwise.
 const PROGRAM_SILENT_MAX: Duration = Duration::from_secs(60);
@@ -123,7 +122,7 @@ impl SlotState {
             }
             ExecutorMessage::Ended(end) if self.kill_reason.is_some() => {
                 if let Some(program) = &current.program {
-                    remove_preloader(&program.spool, process.pid);
+                    program.remove_preloader(process.pid);
                 }
                 // A model may have finished its training while it was storing. A program was ended, whatever its executor has seen.
                 if *end != AttemptEnd::Reached || current.program.is_some() {

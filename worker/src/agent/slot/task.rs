@@ -99,7 +99,7 @@ pub async fn run_slot(
             state.must_replace = false;
             match state.process.take() {
                 // The GPU's memory must be free before the agent learns that the slot is.
-                Some(process) if state.has_gpu => {
+                Some(process) if state.is_single_use => {
                     let _ = tokio::time::timeout(GPU_RELEASE_MAX, process.kill_and_wait()).await;
                 }
                 process => process.into_iter().for_each(Process::kill_in_background),

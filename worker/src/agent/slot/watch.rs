@@ -27,6 +27,7 @@ pub(super) struct RunningProgram {
     pub spool: PathBuf,
     /// Whether its processes may not be descendants of the executor, because Docker or Podman starts them.
     is_detached: bool,
+    has_account: bool,
     /// Names of the variables with secrets.
     secrets: Vec<String>,
 }
@@ -37,8 +38,19 @@ impl RunningProgram {
         Some(RunningProgram {
             spool: begin.spool.clone(),
             is_detached: local.is_detached(),
+            has_account: local.account.is_some(),
             secrets: local.secrets.clone(),
         })
+    }
+
+    /// Must be called if an executor has died during an attempt. Forks have the variables of the preloader, and not those of their trial.
+    pub fn remove_preloader(&self, executor: u32) {
+        let folder = crate::protocol::spool::preloader_folder(&self.spool, executor);
+        crate::protocol::leftovers::kill_leftovers(&folder);
+        // The next start of the worker deletes what is left, with the rights of its user.
+        if !self.has_account {
+            let _ = std::fs::remove_dir_all(&folder);
+        }
     }
 
     pub fn processes(&self, executor: u32) -> Vec<u32> {
@@ -178,7 +190,13 @@ impl SlotState {
             };
             let (work, secrets) = (work_folder(&program.spool), secrets_of(&program.secrets));
             let work = std::fs::read_link(&work).unwrap_or(work);
-            collect_stacks(program.processes(executor), &work, &secrets).await
+            collect_stacks(
+                program.processes(executor),
+                &work,
+                &secrets,
+                !program.has_account,
+            )
+            .await
         }
     }
 

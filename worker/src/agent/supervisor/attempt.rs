@@ -19,7 +19,7 @@ use super::uploads::Progress;
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::server::BlobServer;
-use crate::agent::load::{DataFiles, LoadProgress};
+use crate::agent::load::{DataFiles, LoadProgress, Loader};
 use crate::agent::outputs::TrialFolder;
 use crate::agent::slot::Limits;
 use crate::protocol::ends::lost_checkpoint;
@@ -31,6 +31,7 @@ const NO_SPACE_VALID: Duration = Duration::from_secs(3);
 /// An attempt on its slot.
 pub(super) struct ActiveAttempt {
     pub(super) id: AttemptId,
+    pub(super) loader: Loader,
     pub(super) limits: Limits,
     /// The folder for its temporary files. `None` if it writes none, or if `folder` looks after them.
     pub(super) spool: Option<PathBuf>,
@@ -78,8 +79,9 @@ pub(super) struct ActiveAttempt {
 }
 
 impl ActiveAttempt {
-    pub(super) fn new(id: AttemptId, log_prefix: String) -> ActiveAttempt {
+    pub(super) fn new(id: AttemptId, log_prefix: String, loader: Loader) -> ActiveAttempt {
         ActiveAttempt {
+            loader,
             id,
             limits: Limits::default(),
             spool: None,

@@ -152,7 +152,10 @@ impl SlotSupervisors {
             (ExecutorMessage::Checkpoint(written), Some(id)) => {
                 if let Some(attempt) = self.attempt(slot, id) {
                     for folder in attempt.queue_upload(*written) {
-                        tokio::spawn(async move { remove(&folder).await });
+                        attempt
+                            .loader
+                            .rights
+                            .spawn(async move { remove(&folder).await });
                     }
                 }
                 return self.advance(slot, id);

@@ -57,11 +57,11 @@ impl SlotSupervisors {
         if let Some(writer) = &mut record.writer {
             writer.has_finished = *end == Some(AttemptEnd::Reached);
         }
-        let mut outputs = self.outputs.clone();
+        let mut outputs = attempt.loader.outputs();
         outputs.fetcher = attempt.progress.next_upload(&outputs.fetcher, 0);
         let (id, results, (acknowledged, is_acknowledged)) =
             (attempt.id, self.results.clone(), oneshot::channel());
-        let task = tokio::spawn(async move {
+        let task = attempt.loader.rights.spawn(async move {
             let kept = outputs.end(own, error, is_acknowledged).await;
             // Fails only if the agent has ended.
             let _ = results.send(TaskResult::Kept { slot, id, kept }).await;

@@ -44,7 +44,7 @@ impl SlotSupervisors {
             };
             attempt.progress.largest_bytes = attempt.progress.largest_bytes.max(upload.left_bytes);
             let needed = COPIES * attempt.progress.largest_bytes;
-            if free_bytes(self.loader.spool()) >= FREE_BYTES_MIN + promised + needed {
+            if free_bytes(self.loaders.own.spool()) >= FREE_BYTES_MIN + promised + needed {
                 promised += needed;
                 (
                     attempt.has_released_slot,

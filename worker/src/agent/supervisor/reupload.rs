@@ -43,9 +43,24 @@ impl SlotSupervisors {
                 .collect()
         });
         let checkpoints: Vec<Checkpoint> = published.unwrap_or_default();
-        let (fetcher, results) = (self.loader.fetcher.clone(), self.results.clone());
+        let (loaders, results) = (
+            Vec::from_iter(self.loaders.all().cloned()),
+            self.results.clone(),
+        );
         tokio::spawn(async move {
-            match publish::upload_again(&fetcher, chunks, manifests).await {
+            // The attempt may have ended, so the cache of any account may have the blobs.
+            let mut result = Ok(());
+            for loader in loaders {
+                let (chunks, manifests) = (chunks.clone(), manifests.clone());
+                let upload = loader.rights.run(async move {
+                    publish::upload_again(&loader.fetcher, chunks, manifests).await
+                });
+                result = upload.await.unwrap_or(result);
+                if !matches!(result, Err(FetchError::Gone { .. })) {
+                    break;
+                }
+            }
+            match result {
                 // Fails only if the agent has ended.
                 Ok(()) => drop(
                     results

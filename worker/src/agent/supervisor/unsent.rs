@@ -70,7 +70,11 @@ impl SlotSupervisors {
             UnsentAttempt {
                 slot,
                 id: attempt.id,
-                spool: attempt.spool.clone(),
+                spool: match attempt.loader.rights.is_of_account() {
+                    // This only tells the account. The files of such an attempt are stored as after a crash.
+                    true => Some(attempt.loader.spool().join("unsent")),
+                    false => attempt.spool.clone(),
+                },
                 uploads: uploading.chain(&attempt.uploads).cloned().collect(),
                 keep: None,
                 published: attempt.published.clone(),
@@ -84,23 +88,29 @@ impl SlotSupervisors {
     }
 
     /// Starts the uploads of an attempt of an earlier process. Its end is reported after them.
-    pub(in crate::agent) fn adopt(&mut self, unsent: UnsentAttempt) -> Vec<SessionInput> {
+    pub(in crate::agent) fn adopt(&mut self, mut unsent: UnsentAttempt) -> Vec<SessionInput> {
+        let loader = self.loaders.for_spool(unsent.spool.as_deref());
+        if loader.is_none() {
+            (unsent.spool, unsent.uploads, unsent.end) =
+                (None, Vec::new(), AttemptEnd::Lost(LostCause::WorkerGone));
+        }
+        let (loader, outputs) = (
+            loader.unwrap_or(&self.loaders.own).clone(),
+            self.loaders.own.outputs(),
+        );
         let of_release = |keep: ReleasedKeep| {
             let writer = Writer {
                 id: unsent.id,
                 trial: None,
                 has_finished: false,
             };
-            let record = self
-                .outputs
-                .record(writer, &keep.spool, keep.patterns, keep.secrets);
+            let record = outputs.record(writer, &keep.spool, keep.patterns, keep.secrets);
             let folder = Folder::new(&own_trial_folder(&keep.spool)?, record);
             // Without the record, another restart would find a folder of an unknown trial, and only set it aside.
             let _ = folder.write_record();
             Some(folder)
         };
-        let folder = self
-            .outputs
+        let folder = outputs
             .folder_of(unsent.id)
             .or_else(|| of_release(unsent.keep?));
         let mut attempt = ActiveAttempt {
@@ -112,7 +122,7 @@ impl SlotSupervisors {
             end: Some(unsent.end),
             // The machine's state today says nothing about a failure back then.
             diagnosis: Diagnosis::Done,
-            ..ActiveAttempt::new(unsent.id, unsent.log_prefix)
+            ..ActiveAttempt::new(unsent.id, unsent.log_prefix, loader)
         };
         attempt.progress.lost_checkpoint = unsent.lost_checkpoint;
         if let Some(supervisor) = self.supervisors.get_mut(usize::from(unsent.slot.0)) {

@@ -171,7 +171,7 @@ impl SlotSupervisors {
 
     /// Whether an attempt is saving, or bytes were uploaded since the last call. Without `takes_reports`, executors have to wait.
     pub(in crate::agent) fn has_advanced(&mut self, takes_reports: bool) -> bool {
-        let sent_bytes = self.loader.fetcher.sent_bytes.load(Ordering::Relaxed);
+        let sent_bytes = self.loaders.own.fetcher.sent_bytes.load(Ordering::Relaxed);
         let has_sent = std::mem::replace(&mut self.sent_bytes, sent_bytes) != sent_bytes;
         has_sent || (takes_reports && self.attempts().any(ActiveAttempt::is_working))
     }
@@ -232,10 +232,10 @@ impl SlotSupervisors {
                 continue;
             }
             let bytes = bytes_to_upload(&written);
-            let fetcher = attempt.progress.next_upload(&self.loader.fetcher, bytes);
+            let fetcher = attempt.progress.next_upload(&attempt.loader.fetcher, bytes);
             let (id, results) = (attempt.id, self.results.clone());
             let upload = written.clone();
-            let task = tokio::spawn(async move {
+            let task = attempt.loader.rights.spawn(async move {
                 let result = publish::upload(&fetcher, upload).await;
                 // Fails only if the agent has ended.
                 let _ = results
@@ -264,7 +264,10 @@ impl SlotSupervisors {
                 .with(|reports| reports.add_log(id, LogLine { time, text }));
         }
         if let Some(spool) = attempt.spool {
-            tokio::spawn(async move { remove(&spool).await });
+            attempt
+                .loader
+                .rights
+                .spawn(async move { remove(&spool).await });
         }
         // The trial's notes are only those of its latest attempt, so a restart would leave nothing but the log.
         let text = note.clone().filter(|note| !note.contains(DISCARDED));

@@ -42,7 +42,8 @@ impl Run<'_> {
     pub(super) fn wait(mut self) -> AttemptEnd {
         let folder = &self.started.folder;
         let copies = self.trial.begin.spool.join("copies");
-        let mut writing = Writing::new(vec![folder.work.clone(), folder.saves.clone(), copies]);
+        let mut writing = Writing::new(vec![folder.private.clone(), folder.saves.clone(), copies]);
+        writing.follows_open_files = folder.is_in_place();
         let stop = self.follow(&mut writing);
         let (status, kernel_oom) = self.started.child.status();
         let was_ended = || self.is_at_rung || sigterm::wait(signal_delay(&status));
@@ -76,6 +77,19 @@ impl Run<'_> {
         let lines = self.started.child.finish_log();
         self.store_the_rest(&status, stop.as_ref());
         self.started.child.finish_container();
+        if let Some(keep) = self
+            .program
+            .keep
+            .as_ref()
+            .filter(|_| self.started.folder.is_in_place() && self.trial.is_reporter())
+            && let Err(error) =
+                super::here::copy_kept(&self.started.folder, keep, &self.started.earlier)
+        {
+            self.trial.outbox.warn(
+                "keep",
+                &format!("not stored, but still in your folder: {error}"),
+            );
+        }
         let end = match stop {
             Some(_) if self.is_at_rung && self.trial.requested_end().is_none() => {
                 AttemptEnd::Reached
@@ -84,6 +98,7 @@ impl Run<'_> {
             None => self.decide_end(&status, kernel_oom, &lines),
         };
         let end = self.check_folder().unwrap_or(end);
+        let end = self.started.clients.finish(self.trial, status.ok(), end);
         self.check_end(&end);
         self.fail_if_diverged(end)
     }
@@ -133,6 +148,7 @@ impl Run<'_> {
         let mut shells: Option<Shells> = None;
         while !self.started.child.has_ended(self.trial) {
             self.note_container_stop();
+            self.serve_clients();
             self.read_metrics(false);
             self.save_watched(None);
             // It may finish what it is writing, but all further training would be lost.

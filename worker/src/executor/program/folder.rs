@@ -79,6 +79,8 @@ impl Origin {
 pub(super) struct Folder {
     /// Working directory of the program.
     pub work: PathBuf,
+    /// The same, unless the program runs in its user's folder. bonfire only writes to this one.
+    pub private: PathBuf,
     pub params: PathBuf,
     pub metrics: PathBuf,
     /// Appears when the program should save and end.
@@ -102,6 +104,7 @@ impl Folder {
     pub fn make(spool: &Path, trial_dir: &Path) -> io::Result<Folder> {
         let folder = Folder {
             work: work_folder(trial_dir),
+            private: work_folder(trial_dir),
             params: spool.join("params.json"),
             metrics: metrics_file(spool),
             stop: spool.join("stop"),
@@ -124,9 +127,13 @@ impl Folder {
     /// Uses the working directory of another member instead.
     pub fn work_in(&mut self, trial_dir: &Path) -> io::Result<()> {
         self.guest_lock = Some(Lock::SHARED.waiting().take(&guest_lock(trial_dir))?);
-        self.work = work_folder(trial_dir);
+        (self.work, self.private) = (work_folder(trial_dir), work_folder(trial_dir));
         fs::remove_file(work_folder(&self.spool))?;
         symlink(&self.work, work_folder(&self.spool))
+    }
+
+    pub fn is_in_place(&self) -> bool {
+        self.work != self.private
     }
 
     /// Links the files of a dataset, in order.

@@ -1,7 +1,10 @@
 //! Trials that are users' programs. They run as child processes and communicate through files in the attempt's folder.
 
+mod attach;
+mod console;
 mod end;
 mod folder;
+mod here;
 mod report;
 mod restart;
 mod save;

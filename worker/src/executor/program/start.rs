@@ -1,6 +1,6 @@
 //! Starts a program: prepares its files, variables, cores and container, and connects to the other workers.
 
-mod affinity;
+pub(super) mod affinity;
 pub(super) mod child;
 mod container;
 mod environment;
@@ -31,6 +31,7 @@ use self::child::{Child, decide_end};
 use self::container::Launcher;
 use self::environment::Environment;
 use self::preloader::Preloader;
+use super::attach::Clients;
 use super::folder::{Folder, Origin};
 use super::report::hook::Hook;
 use super::report::printed::Printed;
@@ -69,7 +70,10 @@ pub(super) struct Started {
     pub team: Option<Team>,
     /// Keeps the environment of the program from being deleted.
     _environment: Option<Environment>,
-    _cores: Cores,
+    pub cores: Cores,
+    pub clients: Clients,
+    /// In place: the matches of `keep` from before the trial.
+    pub earlier: super::here::Matches,
     _ports: Vec<PortClaim>,
 }
 
@@ -108,6 +112,7 @@ pub(super) fn start(
         preloader.as_deref(),
         link.as_mut().map(|(link, _)| link),
     )?;
+    let earlier = launch.move_in(origin.as_ref())?;
     let resume = launch
         .variables
         .0
@@ -161,7 +166,8 @@ pub(super) fn start(
     command.current_dir(&launch.folder.work);
     cores.restrict(&mut command);
     let hook = watched.as_ref().and_then(Watched::hook).cloned();
-    let child = launch.spawn(command, launcher, preloader, &cores, hook)?;
+    let mut clients = Clients::new();
+    let child = launch.spawn(command, launcher, preloader, &cores, hook, &mut clients)?;
     Ok(Started {
         folder: launch.folder,
         variables: launch.variables,
@@ -172,7 +178,9 @@ pub(super) fn start(
         watched,
         team,
         _environment: environment,
-        _cores: cores,
+        cores,
+        clients,
+        earlier,
         _ports: ports,
     })
 }
@@ -271,7 +279,7 @@ impl<'a> Launch<'a> {
                 trial,
                 program,
                 &self.folder,
-                self.owns_folder(),
+                self.owns_folder() && !self.folder.is_in_place(),
                 is_detached,
             )?;
             return Ok((None, team(Some(service)).transpose()?));
@@ -301,6 +309,7 @@ impl<'a> Launch<'a> {
         Ok((Some(watched), team))
     }
 
+    #[allow(unsafe_code)]
     fn command(&self, arguments: &[String]) -> Command {
         let mut executable = arguments.first().cloned().unwrap_or_default();
         // Uses the binary of the worker, wherever it is installed. Its path is not valid any more after an upgrade.
@@ -311,6 +320,15 @@ impl<'a> Launch<'a> {
         }
         let mut command = self.variables.command(&executable);
         command.args(arguments.iter().skip(1));
+        if let Some(mask) = self.program.here.as_ref().and_then(|here| here.umask) {
+            // SAFETY: the closure only makes a system call.
+            unsafe {
+                std::os::unix::process::CommandExt::pre_exec(&mut command, move || {
+                    libc::umask(mask);
+                    Ok(())
+                });
+            }
+        }
         command
     }
 
@@ -321,6 +339,7 @@ impl<'a> Launch<'a> {
         preloader: Option<&mut Preloader>,
         cores: &Cores,
         hook: Option<Hook>,
+        clients: &mut Clients,
     ) -> Result<Child, AttemptEnd> {
         let metrics = PrintedMetrics::new(&self.program.metrics);
         let metrics = metrics.map_err(|e| failed(Failure::Unusable, e))?;
@@ -342,6 +361,13 @@ impl<'a> Launch<'a> {
         let executable = command.get_program().to_owned();
         let (trial, secrets) = (self.trial, self.secrets.clone());
         let started = match preloader {
+            _ if self.program.console => Child::start_with(
+                |_| clients.start_job(trial, command),
+                None,
+                trial,
+                secrets,
+                on_line,
+            ),
             Some(preloader) => {
                 let fork = |output: io::PipeWriter| {
                     preloader.start_trial(

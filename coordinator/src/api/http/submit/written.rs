@@ -24,6 +24,11 @@ pub(super) fn needs_of_client(spec: &Spec) -> Vec<Problem> {
         program.build.is_some(),
         "the coordinator builds nothing",
     );
+    refuse(
+        "workdir",
+        program.here.is_some(),
+        "a request has no folder and no shell",
+    );
     let is_uploaded = program.local_image().is_some_and(|i| !i.starts_with('/'));
     refuse("image", is_uploaded, "this file must be uploaded");
     for name in &program.env_names {

@@ -189,8 +189,15 @@ impl Leader {
             }
             let is_last = failure.fault().retry == Retry::Never
                 || trial.faults + 1 >= sweep.spec.retry.attempts;
+            let runs_once = sweep.spec.program.iter().any(|program| program.runs_once);
             let incident = self.incident(time, cluster, (worker, sweep, trial), end)?;
-            self.record_incident(time, cluster, id, incident, is_last && may_restart)?;
+            self.record_incident(
+                time,
+                cluster,
+                id,
+                incident,
+                is_last && may_restart && !runs_once,
+            )?;
         }
         let incident = self.health.ledger.incidents.get(&id)?;
         let text = "it is tried elsewhere, in case the machine is the cause";

@@ -11,7 +11,7 @@ const WORKERS: &str = "resources.workers";
 
 /// Whether a key says where trials run. It belongs to the sweep, and is no parameter of a trial.
 pub fn is_placement_key(path: &str) -> bool {
-    crate::spec::external::is_in(&[WORKERS, GPU, DEVICE], path)
+    crate::spec::external::is_in(&[WORKERS, GPU, DEVICE, "resources.memory"], path)
 }
 
 impl Spec {
@@ -19,6 +19,7 @@ impl Spec {
     pub fn has_same_placement(&self, other: &Spec) -> bool {
         let (old, new) = (&self.resources, &other.resources);
         (old.min_workers(), old.workers, old.gpu) == (new.min_workers(), new.workers, new.gpu)
+            && old.memory == new.memory
             && self.train.device == other.train.device
             && self.has_same_shards(other)
     }

@@ -118,8 +118,8 @@ pub(in super::super) const FIELDS: &[Field] = &[
     ),
     Field::custom(
         "workdir",
-        FieldType::choice(&["separate", "shared"]),
-        "shared: the processes of a trial on one machine have the same working directory, as under torchrun. Default: separate, with a warning if the program seems to need a shared one",
+        FieldType::choice(&["separate", "shared", "here"]),
+        "shared: the processes of a trial on one machine have the same working directory, as under torchrun. here: trials run in the project's own folder, with the variables of the shell. Default: separate, with a warning if the program seems to need a shared one",
         |s| get(&s.program.as_ref()?.workdir?),
         accessors!(program?.workdir).1,
     ),

@@ -191,7 +191,8 @@ fn problem(
     match piece {
         Piece::Text(_) | Piece::Parameter(SEED) => None,
         Piece::Parameter(name) if names.contains(name) => None,
-        Piece::Parameter(EPOCHS) => (!spec.has_planned_length())
+        Piece::Parameter(super::here::TRIAL) if spec.program.iter().any(|program| program.here.is_some()) => None,
+Piece::Parameter(EPOCHS) => (!spec.has_planned_length())
             .then(|| "{epochs} needs a number of epochs: set train.epochs".to_owned()),
         Piece::Parameter(RESUME) => argument.contains(char::is_whitespace).then(|| {
             "an argument with {resume} is left out as a whole at the first start: write an option and its value as [--resume, \"{resume}\"], or in a shell command as {resume?--resume} $BONFIRE_RESUME".to_owned()

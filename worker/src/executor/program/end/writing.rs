@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use crate::machine::process::details::open_files;
+use crate::machine::process::tree::descendants;
 use crate::machine::written;
 
 /// Minimum time between two looks. With many files, the pause is `PAUSE_FACTOR` times as long as a look.
@@ -15,6 +17,8 @@ const CHANGE_TIME: Duration = Duration::from_secs(4);
 
 pub(super) struct Writing {
     folders: Vec<PathBuf>,
+    /// Whether the files count that the program has open. A user's folder may be huge, and others write to it, too.
+    pub follows_open_files: bool,
     /// The size of all files and the time, at the last looks.
     looks: VecDeque<(u64, Instant)>,
     next_look: Option<Instant>,
@@ -29,6 +33,7 @@ impl Writing {
             looks: VecDeque::new(),
             next_look: None,
             has_compared: false,
+            follows_open_files: false,
             last_write: None,
         }
     }
@@ -67,7 +72,17 @@ impl Writing {
         };
         let entries = self.folders.iter().flat_map(walk).flatten();
         let sizes = entries.filter_map(|entry| written::bytes(entry.path()));
-        sizes.sum()
+        let processes = self
+            .follows_open_files
+            .then(|| descendants(std::process::id()));
+        let open = processes.into_iter().flatten().flat_map(|pid| {
+            let ids = written::by_process(pid);
+            open_files(pid)
+                .filter(move |(_, path)| written::id(path).is_some_and(|id| ids.contains(&id)))
+        });
+        sizes
+            .chain(open.filter_map(|(_, path)| written::bytes(&path)))
+            .sum()
     }
 }
 

@@ -77,7 +77,8 @@ impl Sources {
         Sources {
             own_epochs: OwnEpochs::new(first_epoch, from_epoch),
             file,
-            events: reads_events.then(|| EventFiles::new(trial, program, &folder.work)),
+            events: reads_events
+                .then(|| EventFiles::new(trial, program, &folder.work, &folder.private)),
             unread: is_reporter.then(unread).flatten(),
         }
     }

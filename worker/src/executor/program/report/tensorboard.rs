@@ -39,6 +39,8 @@ pub fn is_event_file(path: &Path) -> bool {
 pub struct EventFiles {
     /// The working directory, without links.
     work: PathBuf,
+    /// Where files are looked for. A user's folder has those of other runs, so there only the files count that the program announces.
+    searched: PathBuf,
     /// The sizes of the files that were uploaded or restored.
     earlier: BTreeMap<PathBuf, u64>,
     files: BTreeMap<PathBuf, EventFile>,
@@ -64,12 +66,14 @@ struct EventFile {
 
 impl EventFiles {
     /// Must be called before the program starts.
-    pub fn new(trial: &Trial<'_>, program: &Program, work: &Path) -> EventFiles {
-        let work = work.canonicalize().unwrap_or_else(|_| work.to_owned());
+    pub fn new(trial: &Trial<'_>, program: &Program, work: &Path, searched: &Path) -> EventFiles {
+        let [work, searched] =
+            [work, searched].map(|path| path.canonicalize().unwrap_or_else(|_| path.to_owned()));
         let order = &trial.begin.order;
         let (objective, judged) = (&trial.spec.objective.metric, &trial.judged_metrics);
         EventFiles {
-            earlier: search(&work).collect(),
+            earlier: search(&searched).collect(),
+            searched,
             work,
             files: BTreeMap::new(),
             started: now(),
@@ -104,7 +108,7 @@ impl EventFiles {
     pub fn read(&mut self, has_ended: bool, is_urgent: bool) -> Vec<MetricsLine> {
         let since = Instant::now();
         if has_ended || (is_urgent && self.files.is_empty()) || since >= self.next_search {
-            for (path, bytes) in search(&self.work) {
+            for (path, bytes) in search(&self.searched) {
                 if !self.files.contains_key(&path) && self.earlier.get(&path) != Some(&bytes) {
                     self.add(&path);
                 }

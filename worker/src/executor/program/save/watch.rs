@@ -41,6 +41,7 @@ use crate::machine::process::tree::descendants;
 use crate::protocol::container;
 use crate::protocol::spool::{Version, note_checkpoint};
 
+pub use self::listing::checkpoint_above;
 pub use self::others::serve;
 pub use self::pairing::Place;
 pub use self::timeline::Evaluation;
@@ -150,6 +151,7 @@ impl Watcher {
             patterns: program.checkpoint_files.clone(),
             spool: trial.begin.spool.clone(),
             work: folder.work.clone(),
+            private: folder.private.clone(),
             saves: folder.saves.clone(),
             goal,
             is_detached,
@@ -262,6 +264,8 @@ struct Watch {
     patterns: Vec<String>,
     spool: PathBuf,
     work: PathBuf,
+    /// See [`Folder::private`].
+    private: PathBuf,
     saves: PathBuf,
     goal: Goal,
     is_detached: bool,

@@ -16,6 +16,8 @@ use super::environment::Environment;
 use super::preloader::Preloader;
 use super::{Launch, RESUME, group, habits, run_to_end, set};
 use crate::executor::program::folder::{self, Origin};
+use crate::executor::program::here;
+use crate::executor::program::save::watch::checkpoint_above;
 use crate::executor::program::team::link::Link;
 use crate::executor::program::team::machines::{Folders, Machine};
 use crate::executor::program::{io_failed, root_cause};
@@ -128,13 +130,60 @@ impl Launch<'_> {
         Ok(origin)
     }
 
+    /// With `workdir: here`, makes the user's folder the working directory. Returns the matches of `keep` that are not this trial's.
+    pub(super) fn move_in(
+        &mut self,
+        restored: Option<&Origin>,
+    ) -> Result<here::Matches, AttemptEnd> {
+        let Some(place) = &self.program.here else {
+            return Ok(here::Matches::new());
+        };
+        let unusable = |error: io::Error| {
+            failed(
+                Failure::Command,
+                format!("cannot work in {}: {error}", place.folder),
+            )
+        };
+        fs::read_dir(&place.folder).map_err(unusable)?;
+        self.folder.work = place.folder.clone().into();
+        if let Some(Origin { path, .. }) = restored {
+            let (own, _reading) = (self.folder.work.join(path), self.trial.outbox.storing());
+            // The user's file may be a later save, half of one, or that of a fork's parent.
+            let is_of_trial = self
+                .program
+                .checkpoint_files
+                .iter()
+                .any(|pattern| checkpoint_above(pattern, path).is_some());
+            if is_of_trial && here::has_same(&own, &self.folder.private.join(path)) {
+                set(&mut self.variables, RESUME, &own);
+            } else {
+                eprintln!(
+                    "{} stays as it is; {{resume}} and {RESUME} name a copy of the stored checkpoint",
+                    own.display()
+                );
+            }
+        }
+        if !self.trial.is_reporter() {
+            return Ok(here::Matches::new());
+        }
+        // The restored files are no outputs.
+        note_sent(&self.trial.begin.spool).map_err(io_failed("list the files"))?;
+        // An earlier start may have written matches that were lost with its worker.
+        let keep = self
+            .program
+            .keep
+            .as_deref()
+            .filter(|_| self.trial.id().attempt.0 == 1);
+        here::matches(&self.folder.work, keep.unwrap_or_default()).map_err(unusable)
+    }
+
     /// Whether this member fills its working directory, and keeps the files in it.
     pub(super) fn owns_folder(&self) -> bool {
         !self.is_shared() || self.machine.host.is_none()
     }
 
     pub(super) fn is_shared(&self) -> bool {
-        self.program.workdir == Some(Workdir::Shared)
+        matches!(self.program.workdir, Some(Workdir::Shared | Workdir::Here))
     }
 
     fn fill(

@@ -195,7 +195,7 @@ fn is_draft(part: &str, name: &str) -> bool {
 }
 
 /// The match of a pattern that is this path or contains it. The path need not exist.
-pub(super) fn checkpoint_above<'a>(pattern: &str, path: &'a Path) -> Option<&'a Path> {
+pub fn checkpoint_above<'a>(pattern: &str, path: &'a Path) -> Option<&'a Path> {
     fn matches(parts: &[&str], names: &[&str]) -> bool {
         let fits = |part: &str, name: &str| {
             part == name || (glob::matches(part, name) && !is_draft(part, name))

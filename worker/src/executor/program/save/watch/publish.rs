@@ -81,7 +81,9 @@ impl Watch {
                 .map(PathBuf::as_path),
         );
         let is_told = self.told().is_some();
-        let may_link = |path: &Path| is_told && self.announced.has(path);
+        // A linked file is replaced before the next write, which must not happen to a file of the user.
+        let may_link =
+            |path: &Path| is_told && self.work == self.private && self.announced.has(path);
         self.copies
             .update(&self.listing, (checkpoint, &best), &self.others, may_link)
     }
@@ -175,7 +177,7 @@ impl Watch {
         }
         for (distance, copy) in rivals.unwrap_or_default() {
             // From the working directory, it becomes an artifact.
-            let mut folder = self.work.join(RIVAL);
+            let mut folder = self.private.join(RIVAL);
             folder.extend((distance > 0).then(|| format!("{distance}-before")));
             let to = folder.join(copy.0.file_name().unwrap_or_default());
             if let Err(error) = fs::create_dir_all(&folder).and_then(|()| fs::rename(&copy.0, to)) {

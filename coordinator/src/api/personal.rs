@@ -1,0 +1,119 @@
+//! Sweeps that act for one person: under an account, in a folder with the variables of a shell, or with a terminal. Whoever changes what
+//! such a sweep runs gets that person's rights, so no role allows that.
+
+use bonfire_domain::change::Step;
+use bonfire_domain::cluster::SweepState;
+use bonfire_domain::command::SweepAction;
+use bonfire_domain::id::SweepId;
+use bonfire_domain::spec::{Problem, Spec};
+
+use super::commands::CommandError;
+use super::context::Context;
+use crate::access::caller::user;
+
+/// Gives a new program the account of the caller, whatever the client has written.
+pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), CommandError> {
+    let Some(program) = &mut spec.program else {
+        return Ok(());
+    };
+    let refuse =
+        |key: &str, text: &str| Err(CommandError::Problems(vec![Problem::at_path(key, text)]));
+    program.account = account(context);
+    if program.account.is_some() && program.image.is_some() {
+        return refuse(
+            "image",
+            "containers cannot run under the account of your token: use setup or --here, or a token without an account",
+        );
+    }
+    if program.here.is_none() {
+        return Ok(());
+    }
+    let new = program.clone();
+    let other = context.app.read(move |view| {
+        let mut open = view
+            .cluster
+            .sweeps()
+            .filter(|sweep| !sweep.state.is_terminal());
+        open.find(|sweep| {
+            sweep
+                .spec
+                .program
+                .iter()
+                .any(|old| old.shares_checkpoints_with(&new))
+        })
+        .map(|sweep| sweep.name.clone())
+    });
+    match other.await? {
+        Some(name) => refuse(
+            "checkpoint.files",
+            &format!(
+                "{name} has not ended, and saves to the same files: resume or cancel that sweep, or save elsewhere"
+            ),
+        ),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn account(context: &Context) -> Option<String> {
+    context.tokens.account(&user()?)
+}
+
+/// Checks steps that do more than stop a sweep.
+pub(crate) async fn check_steps(
+    context: &Context,
+    id: SweepId,
+    spec: &Spec,
+    steps: &[Step],
+) -> Result<(), CommandError> {
+    let Some(program) = spec
+        .program
+        .as_ref()
+        .filter(|one| one.here.is_some() || one.account.is_some() || one.console)
+    else {
+        return Ok(());
+    };
+    // Whoever has paused a sweep may take that back. To resume a failed sweep is to retry it.
+    let is_paused = context.app.read_local(move |view| {
+        view.cluster
+            .sweep(id)
+            .is_some_and(|sweep| sweep.state == SweepState::Paused)
+    });
+    if steps == [Step::Sweep(SweepAction::Resume)] && is_paused.await? {
+        return Ok(());
+    }
+    check_owner(context, id, "edit, fork or retry it").await?;
+    match program.console && !matches!(steps, [Step::Edit(_)]) {
+        true => Err(CommandError::InvalidRequest(
+            "an interactive job is never repeated: start a new one".to_owned(),
+        )),
+        false => Ok(()),
+    }
+}
+
+/// `what`: what the caller wants to do, for the refusal.
+pub(crate) async fn check_owner(
+    context: &Context,
+    id: SweepId,
+    what: &'static str,
+) -> Result<(), CommandError> {
+    let (user, account) = (user(), account(context));
+    let refusal = context.app.read_local(move |view| {
+        let sweep = view.cluster.sweep(id)?;
+        // A new token may have the name of an old one, and another account.
+        let has_account = sweep
+            .spec
+            .program
+            .iter()
+            .all(|program| program.account.is_none() || program.account == account);
+        let owner = sweep.owner().unwrap_or("the fleet's own token");
+        (sweep.owner() != user.as_deref() || !has_account).then(|| {
+            format!(
+                "{} belongs to {owner}, and only its owner may {what}",
+                sweep.name
+            )
+        })
+    });
+    refusal
+        .await?
+        .map_or(Ok(()), |text| Err(CommandError::Forbidden(text)))
+}

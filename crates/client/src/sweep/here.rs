@@ -1,0 +1,81 @@
+//! What a program in place takes from this shell, and when a program in a copy would better run in place.
+
+use std::collections::BTreeSet;
+
+use bonfire_domain::spec::Here;
+
+use super::spec_file::SpecFile;
+
+/// Leaves out bonfire's own variables, and any others that have the token.
+pub(super) fn take_shell(here: &mut Here, token: &str) {
+    let texts = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    here.shell = texts.collect();
+    // MLflow's client is set up for this fleet. A trial gets an address of its own for that.
+    if here
+        .shell
+        .get("MLFLOW_TRACKING_TOKEN")
+        .is_some_and(|value| value.contains(token))
+    {
+        here.shell.remove("MLFLOW_TRACKING_URI");
+    }
+    here.shell
+        .retain(|name, value| !name.starts_with("BONFIRE_") && !value.contains(token));
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    here.umask = status
+        .lines()
+        .find_map(|line| u32::from_str_radix(line.strip_prefix("Umask:")?.trim(), 8).ok());
+}
+
+/// `has_own_workers`: whether this command starts the workers, which then have its environment.
+pub fn advice(file: &SpecFile, has_own_workers: bool) -> Vec<String> {
+    let Some(program) = file
+        .spec
+        .program
+        .as_ref()
+        .filter(|one| one.here.is_none() && one.image.is_none())
+    else {
+        return Vec::new();
+    };
+    let mut advice = Vec::new();
+    let names_own = program.setup.is_some()
+        || program.env_names.iter().any(|name| name == "PATH")
+        || program
+            .command
+            .first()
+            .is_some_and(|word| word.starts_with('/'));
+    if let Some(active) = ["VIRTUAL_ENV", "CONDA_PREFIX"]
+        .iter()
+        .find_map(|name| std::env::var(name).ok())
+        .filter(|_| !has_own_workers && !names_own)
+    {
+        advice.push(format!("the command gets the worker's Python, and not your active environment {active}; on a shared disk, --here uses yours"));
+    }
+    let files = file.program_files().unwrap_or_default();
+    // A link to a folder that is still empty has no files.
+    let top = std::fs::read_dir(files.root())
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.file_name().into());
+    let mut paths = BTreeSet::<std::path::PathBuf>::from_iter(
+        top.filter(|name: &std::path::PathBuf| files.is_listed(name)),
+    );
+    paths.extend(
+        files
+            .iter()
+            .flat_map(|(path, ..)| path.ancestors())
+            .map(Into::into),
+    );
+    let links = paths
+        .iter()
+        .map(|path| (path, files.root().join(path)))
+        .filter(|(_, full)| full.is_symlink() && !super::files::is_excluded(full));
+    let mut links = links.filter_map(|(path, full)| Some((path, full.canonicalize().ok()?)));
+    if let Some((path, target)) =
+        links.find(|(path, target)| !target.starts_with(files.root()) && !files.has_data(path))
+    {
+        advice.push(format!("{} is a link, but the command runs in a copy, so nothing that it writes reaches {}; with --here, it runs in this folder", path.display(), target.display()));
+    }
+    advice
+}

@@ -1,0 +1,134 @@
+//! `workdir: here`: a program runs in its user's own folder, with the variables of the shell.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Node, Piece, Program, RESUME, Sink, Spec, parameter_names, pieces};
+
+/// The placeholder for the name of a trial, such as `train-k2f-3`.
+pub(super) const TRIAL: &str = "trial";
+const WRITTEN: &str = "{trial}";
+
+/// The client fills this in.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Here {
+    /// An absolute path without links.
+    pub folder: String,
+    /// Only workers get these variables. No document may have them.
+    pub shell: BTreeMap<String, String>,
+    pub umask: Option<u32>,
+}
+
+impl Program {
+    /// Replaces `{trial}` in the command and the patterns of a program in place. `label`: such as `train-k2f/3`.
+    pub fn name_trial(&mut self, label: &str) {
+        if self.here.is_none() {
+            return;
+        }
+        let name = label.replace('/', "-");
+        for text in self
+            .command
+            .iter_mut()
+            .chain(&mut self.checkpoint_files)
+            .chain(self.keep.iter_mut().flatten())
+        {
+            *text = Vec::from_iter(
+                text.split("{{trial}}")
+                    .map(|part| part.replace(WRITTEN, &name)),
+            )
+            .join("{{trial}}");
+        }
+    }
+
+    /// The key and the reason, if several trials of this program could overwrite each other's files.
+    ///
+    /// - `are_forks`: whether a trial begins with the checkpoint of another trial.
+    pub fn why_only_one_trial(&self, are_forks: bool) -> Option<(&'static str, &'static str)> {
+        self.here.as_ref()?;
+        let passes = |name| {
+            self.command
+                .iter()
+                .any(|word| pieces(word, |_| false).contains(&Piece::Parameter(name)))
+        };
+        let is_common = |pattern: &String| !pattern.contains(WRITTEN) && !pattern.starts_with('!');
+        let text = "trials in place could overwrite each other's files: give each its own folder, such as runs/{trial}";
+        if !passes(TRIAL) {
+            Some(("command", text))
+        } else if self.checkpoint_files.iter().any(is_common) {
+            Some(("checkpoint.files", text))
+        } else if self.keep.iter().flatten().any(is_common) {
+            Some(("keep", text))
+        } else {
+            let text =
+                "in place, a trial gets the checkpoint of another trial only through {resume}";
+            (are_forks && !self.checkpoint_files.is_empty() && !passes(RESUME))
+                .then_some(("command", text))
+        }
+    }
+
+    /// Whether both programs run in place, and would take the same files for their checkpoints.
+    pub fn shares_checkpoints_with(&self, other: &Program) -> bool {
+        let pattern = |program: &Program| {
+            let first = program
+                .checkpoint_files
+                .first()
+                .filter(|first| !first.contains(WRITTEN))?;
+            Some(std::path::Path::new(&program.here.as_ref()?.folder).join(first))
+        };
+        pattern(self).is_some() && pattern(self) == pattern(other)
+    }
+
+    pub(super) fn has_other_braces(&self, pattern: &str) -> bool {
+        pattern
+            .replace(WRITTEN, if self.here.is_some() { "" } else { WRITTEN })
+            .contains(['{', '}'])
+    }
+}
+
+pub(super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
+    let Some(program) = spec
+        .program
+        .as_ref()
+        .filter(|program| program.here.is_some())
+    else {
+        return;
+    };
+    for (path, is_set, why) in [
+        (
+            "setup",
+            program.setup.is_some(),
+            "activate an environment in your shell instead",
+        ),
+        (
+            "image",
+            program.image.is_some(),
+            "a container has neither your folder nor your environment",
+        ),
+        (
+            "parameter_file",
+            program.parameter_file.is_some(),
+            "bonfire would overwrite your file; pass the parameters as arguments",
+        ),
+        (
+            "search.parameters.trial",
+            parameter_names(spec).contains(TRIAL),
+            "{trial} is the name of the trial; rename the parameter",
+        ),
+    ] {
+        if is_set {
+            sink.push(
+                root.position_of(path),
+                path,
+                format!("cannot be combined with workdir: here: {why}"),
+            );
+        }
+    }
+    if let Some(search) = &spec.search
+        && let Some((path, why)) =
+            program.why_only_one_trial(search.scheduler.population().is_some())
+    {
+        sink.push(root.position_of(path), path, why);
+    }
+}

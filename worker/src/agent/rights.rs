@@ -1,0 +1,98 @@
+//! Runs tasks of the agent with the rights of a user.
+//!
+//! Each account has a runtime of its own, whose threads have that account's ids. Whatever a task does to files there, the kernel checks it
+//! as it would for the user. So no code that stores, restores or deletes has to beware of links.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, chown};
+use std::path::PathBuf;
+
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::machine::account::Account;
+
+const THREADS_MAX: usize = 8;
+
+/// By default the worker's own. The threads end with the last clone.
+#[derive(Clone, Default)]
+pub struct Rights(Option<watch::Receiver<Option<Result<Handle, String>>>>);
+
+impl Rights {
+    /// Does not wait. `folder`: is made for the account. `prepare`: runs with the account's rights, before any task.
+    pub fn of(
+        name: String,
+        folder: PathBuf,
+        prepare: impl FnOnce() -> io::Result<()> + Send + 'static,
+    ) -> Rights {
+        let (ready, rights) = watch::channel(None);
+        // If this fails, `ready` is dropped, which `run` reports.
+        let _ = std::thread::Builder::new()
+            .name("account".into())
+            .spawn(move || {
+                let started = Account::find(&name).and_then(|account| {
+                    DirBuilder::new()
+                        .recursive(true)
+                        .mode(0o700)
+                        .create(&folder)?;
+                    chown(
+                        &folder,
+                        Some(account.user.uid.as_raw()),
+                        Some(account.user.gid.as_raw()),
+                    )?;
+                    account.lend_to_thread()?;
+                    prepare()?;
+                    Builder::new_multi_thread()
+                        .worker_threads(crate::machine::cores().min(THREADS_MAX))
+                        .enable_all()
+                        .build()
+                });
+                let handle = started.as_ref().map(|runtime| runtime.handle().clone());
+                ready.send_replace(Some(
+                    handle.map_err(|error| format!("cannot use the account {name}: {error}")),
+                ));
+                if let Ok(runtime) = started {
+                    runtime.block_on(ready.closed());
+                }
+            });
+        Rights(Some(rights))
+    }
+
+    pub fn is_of_account(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|ready| ready.has_changed().is_err())
+    }
+
+    /// # Errors
+    /// The account cannot be used. The work has not begun then.
+    pub async fn run<T: Send + 'static>(
+        self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, String> {
+        let Some(mut ready) = self.0 else {
+            return Ok(work.await);
+        };
+        let handle = ready
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|ready| ready.clone());
+        let handle = handle.ok_or("cannot start a thread")??;
+        AbortOnDropHandle::new(handle.spawn(work))
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        let run = self.clone().run(Box::pin(work));
+        tokio::spawn(async move { run.await.unwrap_or_else(|error| tracing::debug!("{error}")) })
+    }
+}

@@ -1,0 +1,63 @@
+//! Connects the stream of a client to the executor of its trial.
+
+use std::io;
+use std::time::Duration;
+
+use bonfire_domain::id::AttemptId;
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixListener;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::SlotSupervisors;
+use crate::agent::slot::SlotOrder;
+use crate::machine::random;
+use crate::protocol::attach::relay;
+use crate::protocol::frames::{BlobSocket, ExecutorOrder};
+
+/// An executor only answers while its program runs or waits for a client, and not during `setup`.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl SlotSupervisors {
+    /// The stream ends at once unless an executor has the attempt's program. On a worker with `--no-programs`, none ever has.
+    pub(in crate::agent) fn attach(&self, id: AttemptId, request: u64) {
+        let mut slots = self.supervisors.iter();
+        let slot = slots.find(|slot| {
+            slot.attempts
+                .iter()
+                .any(|one| one.id == id && one.folder.is_some() && one.end.is_none())
+        });
+        // The order is sent here. A moment later, the slot may have the trial of another user.
+        let waiting = slot.and_then(|slot| invite(&slot.orders).ok());
+        let upstream = self.loaders.own.fetcher.upstream.borrow().clone();
+        tokio::spawn(async move {
+            let client = upstream?.fleet.answer(request).await.ok()?;
+            let (listener, secret) = waiting?;
+            let accept = async move {
+                let (mut executor, _) = listener.accept().await.ok()?;
+                (executor.read_u128_le().await.ok()? == secret).then_some(executor)
+            };
+            relay(client, timeout(ANSWER_TIMEOUT, accept).await.ok()??).await;
+            Some(())
+        });
+    }
+}
+
+fn invite(orders: &mpsc::Sender<SlotOrder>) -> io::Result<(UnixListener, u128)> {
+    // The order to end must always find room.
+    if orders.capacity() < orders.max_capacity() / 2 {
+        return Err(io::ErrorKind::ResourceBusy.into());
+    }
+    let (name, secret) = (
+        format!("bonfire-attach-{:016x}", random()?),
+        (u128::from(random()?) << 64) | u128::from(random()?),
+    );
+    let listener = UnixListener::bind(format!("\0{name}"))?;
+    orders
+        .try_send(SlotOrder::Executor(ExecutorOrder::Attach(BlobSocket {
+            name,
+            secret,
+        })))
+        .map_err(|_| io::ErrorKind::BrokenPipe)?;
+    Ok((listener, secret))
+}

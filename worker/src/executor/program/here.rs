@@ -1,0 +1,102 @@
+//! `workdir: here`. The user's folder is only ever read.
+//!
+//! Such a trial also has the usual private working directory, in which no program runs. Checkpoints are restored into it, and it gets
+//! copies of what `keep` names. So the agent, which stores and deletes, never learns the path of the user's folder.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use bonfire_launch::files::blob_of;
+use ignore::WalkBuilder;
+use ignore::gitignore::GitignoreBuilder;
+
+use super::folder::Folder;
+use crate::protocol::spool::{stamp_of, versions_below};
+
+/// The size and the time of each file, by its path in the user's folder.
+pub(super) type Matches = BTreeMap<PathBuf, (u64, i128)>;
+
+/// The files that `keep` names.
+pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
+    let (mut patterns, mut roots) = (
+        GitignoreBuilder::new("."),
+        std::collections::BTreeSet::new(),
+    );
+    for pattern in keep {
+        let pattern = pattern
+            .strip_prefix('.')
+            .filter(|rest| rest.starts_with('/'))
+            .unwrap_or(pattern);
+        patterns.add_line(None, pattern).map_err(io::Error::other)?;
+        // The folder may have terabytes of data, so only a pattern for any depth searches all of it. A link is followed if it is named.
+        if !pattern.starts_with('!') {
+            roots.insert(
+                work.join(PathBuf::from_iter(
+                    pattern
+                        .split('/')
+                        .filter(|part| !part.is_empty())
+                        .take_while(|part| !part.contains(['*', '?', '['])),
+                )),
+            );
+            roots.extend((!pattern.trim_end_matches('/').contains('/')).then(|| work.to_owned()));
+        }
+    }
+    let patterns = patterns.build().map_err(io::Error::other)?;
+    let is_ours = |path: &Path| {
+        path.ends_with(".git")
+            || fs::read(path.join("format")).is_ok_and(|text| text.starts_with(b"bonfire-data "))
+    };
+    let entries = roots.iter().flat_map(|root| {
+        WalkBuilder::new(root)
+            .standard_filters(false)
+            .filter_entry(move |entry| {
+                !(entry.file_type().is_some_and(|kind| kind.is_dir()) && is_ours(entry.path()))
+            })
+            .build()
+    });
+    let files = entries.flatten().filter_map(|entry| {
+        let name = entry.path().strip_prefix(work).ok().filter(|name| {
+            patterns
+                .matched_path_or_any_parents(name, false)
+                .is_ignore()
+        })?;
+        Some((
+            name.to_owned(),
+            stamp_of(&entry.metadata().ok().filter(fs::Metadata::is_file)?),
+        ))
+    });
+    Ok(files.collect())
+}
+
+/// Copies the matches of `keep` that have changed, so that they become artifacts.
+pub(super) fn copy_kept(folder: &Folder, keep: &[String], before: &Matches) -> io::Result<()> {
+    let mut result = Ok(());
+    for (name, _) in matches(&folder.work, keep)?
+        .iter()
+        .filter(|(name, stamp)| before.get(*name) != Some(stamp))
+    {
+        let copy = folder.private.join(name);
+        // The path may have a restored file, which may be a link into the cache.
+        let _ = fs::remove_file(&copy);
+        if let Err(error) = fs::create_dir_all(copy.with_file_name(""))
+            .and_then(|()| fs::copy(folder.work.join(name), &copy))
+        {
+            let _ = fs::remove_file(copy);
+            result = Err(io::Error::other(format!("{}: {error}", name.display())));
+        }
+    }
+    result
+}
+
+/// Whether the file or folder `own` has all that `restored` has, with the same bytes.
+pub(super) fn has_same(own: &Path, restored: &Path) -> bool {
+    versions_below(restored)
+        .iter()
+        .all(|(name, (_, bytes, _))| {
+            let [own, restored] =
+                [own, restored].map(|top| PathBuf::from_iter(top.join(name).components()));
+            own.metadata().is_ok_and(|file| file.len() == *bytes)
+                && blob_of(&own).is_ok_and(|own| blob_of(&restored).ok() == Some(own))
+        })
+}
