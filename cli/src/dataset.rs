@@ -43,7 +43,11 @@ pub async fn run(global: &Global, command: &DatasetCommand) -> Outcome {
         DatasetCommand::Add(args) => add(global, args).await,
         DatasetCommand::Update(args) => update(global, args).await,
         DatasetCommand::Diff(args) => diff::diff(global, args).await,
-        DatasetCommand::Export { dataset, file } => export::export(global, dataset, file).await,
+        DatasetCommand::Export {
+            dataset,
+            file,
+            escape_formulas,
+        } => export::export(global, dataset, file, *escape_formulas).await,
         DatasetCommand::List(by) => list(global, by).await,
         DatasetCommand::Show(args) => show(global, &args.dataset).await,
         DatasetCommand::Verify(args) => verify(global, &args.dataset).await,

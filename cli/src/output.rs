@@ -3,6 +3,7 @@
 pub mod confirmation;
 pub mod drift;
 pub mod errors;
+pub mod formulas;
 pub mod json;
 pub mod leaderboard;
 pub mod log;

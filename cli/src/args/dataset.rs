@@ -28,6 +28,9 @@ pub enum DatasetCommand {
         dataset: String,
         /// Output file: .csv, .jsonl or .parquet; for unchanged files, a new or empty folder
         file: PathBuf,
+        /// CSV: put ' before each text that a spreadsheet would compute as a formula
+        #[arg(long)]
+        escape_formulas: bool,
     },
     /// List all datasets
     #[command(after_help = "Example:\n  bonfire dataset list")]

@@ -218,6 +218,9 @@ pub struct ExportSweep {
     /// Export all values of all metrics over time instead
     #[arg(long)]
     pub curves: bool,
+    /// CSV: do not put ' before texts that a spreadsheet would compute as formulas
+    #[arg(long)]
+    pub keep_formulas: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

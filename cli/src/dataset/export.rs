@@ -11,9 +11,10 @@ use serde_json::json;
 use crate::args::Global;
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
+use crate::output::formulas::Formulas;
 use crate::output::{note, print_result};
 
-pub async fn export(global: &Global, name: &str, file: &Path) -> Outcome {
+pub async fn export(global: &Global, name: &str, file: &Path, escapes: bool) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let dataset = any_manifest_of(&link, name).await?;
     if let Some(tree) = &dataset.tree {
@@ -37,7 +38,9 @@ pub async fn export(global: &Global, name: &str, file: &Path) -> Outcome {
             images.join(", ")
         ));
     }
-    files::write_rows(&dataset, folder, writer)?;
+    let mut formulas = Formulas::of_file(Some(file), escapes);
+    files::write_edited_rows(&dataset, folder, writer, |block| formulas.check(block))?;
+    formulas.warn_unless_escaped();
     let (rows, file) = (dataset.rows, file.display().to_string());
     print_result(&json!({ "file": file, "rows": rows }), || {
         format!("{} written to {file}", text::count(rows, "row"))

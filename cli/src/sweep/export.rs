@@ -12,8 +12,9 @@ use serde_json::json;
 use crate::args::{ExportFormat, ExportSweep, Global};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
-use crate::output::print_result;
+use crate::output::formulas::Formulas;
 use crate::output::progress::Transfer;
+use crate::output::{notices, print_result};
 
 /// The last metrics of each trial.
 type Finals = Vec<BTreeMap<String, f64>>;
@@ -21,7 +22,7 @@ type Finals = Vec<BTreeMap<String, f64>>;
 pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
     let format = choose_format(&args.file, args.format)?;
     let link = Link::open(global, IfMissing::Fail).await?;
-    let (name, columns, unit) = if args.curves {
+    let (name, mut columns, unit) = if args.curves {
         let (name, columns) = curves(&link, &args.sweep).await?;
         (name, columns, "point")
     } else {
@@ -31,7 +32,12 @@ pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
     };
     // Writing takes a while, in which other commands can use the data directory.
     drop(link);
+    let mut formulas = Formulas::new(format == TableFormat::Csv && !args.keep_formulas, true);
+    formulas.check(&mut columns);
     write_table(&args.file, &columns, format)?;
+    let escaped =
+        |found| format!("{found}, so each begins with ' now; --keep-formulas turns that off");
+    notices(formulas.found().map(escaped).as_slice());
     let (rows, file) = (columns[0].1.len() as u64, args.file.display().to_string());
     let document = json!({ "sweep": name, "file": file, format!("{unit}s"): rows });
     print_result(&document, || {

@@ -92,10 +92,19 @@ pub fn path(folder: &Path, digest: &Digest) -> PathBuf {
 ///
 /// # Errors
 /// A file cannot be read or written.
-pub fn write_rows(
+pub fn write_rows(dataset: &DatasetManifest, folder: &Path, to: TableWriter) -> Result<(), Error> {
+    write_edited_rows(dataset, folder, to, |_| ())
+}
+
+/// Like [`write_rows`], and lets `edit` change each block first.
+///
+/// # Errors
+/// As [`write_rows`].
+pub fn write_edited_rows(
     dataset: &DatasetManifest,
     folder: &Path,
     mut to: TableWriter,
+    mut edit: impl FnMut(&mut Table),
 ) -> Result<(), Error> {
     let names: Vec<String> = dataset.columns.iter().map(|c| c.name.clone()).collect();
     let texts = dataset
@@ -104,10 +113,14 @@ pub fn write_rows(
         .filter(|c| matches!(c.kind, ColumnKind::Categorical | ColumnKind::Text));
     to.set_text_columns(texts.map(|column| column.name.clone()));
     if dataset.rows == 0 {
-        let header: Table = names.iter().map(|n| (n.clone(), Vec::new())).collect();
+        let mut header: Table = names.iter().map(|n| (n.clone(), Vec::new())).collect();
+        edit(&mut header);
         to.write(&header)?;
     }
     let blob = |digest: &Digest| path(folder, digest);
-    bonfire_data::rows(dataset, &names, &blob, &mut |table| to.write(&table))?;
+    bonfire_data::rows(dataset, &names, &blob, &mut |mut table| {
+        edit(&mut table);
+        to.write(&table)
+    })?;
     Ok(to.finish()?)
 }
