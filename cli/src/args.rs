@@ -47,8 +47,8 @@ pub use sweep::{
 };
 pub use token::{TokenCommand, TokenRole};
 pub use trial::{
-    AddFile, ArtifactCommand, Ask, ExportTrial, ForkTrial, GetFile, Logs, Metrics, PlotTrial,
-    RefitTrial, ResumeTrial, Tell, TrialCommand, TrialFormat,
+    AddFile, ArtifactCommand, Ask, DiffTrials, ExportTrial, ForkTrial, GetFile, Logs, Metrics,
+    PlotTrial, RefitTrial, RepeatTrial, ResumeTrial, Tell, TrialCommand, TrialFiles, TrialFormat,
 };
 
 /// Train and tune models on one machine or a cluster

@@ -17,6 +17,7 @@ pub mod package;
 pub mod predict;
 mod registry;
 mod report;
+mod serving_files;
 
 use std::path::{Path, PathBuf};
 

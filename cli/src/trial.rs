@@ -5,6 +5,9 @@ pub mod ask;
 mod attach;
 pub mod audit;
 mod placement;
+pub mod provenance;
+mod repeat;
+mod show;
 pub mod stacks;
 pub mod tensorboard;
 
@@ -16,35 +19,22 @@ use bonfire_domain::command::TrialAction;
 use bonfire_domain::search::{Assignment, Value};
 use bonfire_domain::view::{SweepRow, TrialDocument, value_from_json};
 use bonfire_proto::wire::{Action, ControlTrial, Fork};
-use serde::Serialize;
 
 use crate::args::{ForkTrial, Global, Metrics, ResumeTrial, TrialCommand};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
-use crate::output::table::{self, Left, LongTable, Right};
-use crate::output::usage::{self, SystemUsage};
+use crate::output::table::{self, LongTable};
 use crate::output::{is_json, json, note, print, print_result, write};
 use crate::sweep::foreground::{Foreground, Interrupt};
 use crate::sweep::{self, logs, plot};
 
-/// Maximum number of artifacts in `trial show`.
-const ARTIFACTS_MAX: usize = 20;
-
-/// `trial show ID -o json`.
-#[derive(Serialize)]
-struct Shown {
-    #[serde(flatten)]
-    document: TrialDocument,
-    #[serde(skip_serializing_if = "SystemUsage::is_empty")]
-    system: SystemUsage,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    slow_member: Option<String>,
-}
-
 pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
     match command {
         TrialCommand::List(args) => list(global, &args.sweep).await,
-        TrialCommand::Show(args) => show(global, &args.trial).await,
+        TrialCommand::Show(args) => show::show(global, &args.trial).await,
+        TrialCommand::Diff(args) => provenance::diff(global, args).await,
+        TrialCommand::Files(args) => provenance::files(global, args).await,
+        TrialCommand::Repeat(args) => repeat::repeat(global, args).await,
         TrialCommand::Logs(args) => logs::logs(global, args).await,
         TrialCommand::Metrics(args) => metrics(global, args).await,
         TrialCommand::Plot(args) => plot::trial(global, args).await,
@@ -71,135 +61,6 @@ async fn list(global: &Global, selector: &str) -> Outcome {
         true => "no trials yet".to_owned(),
         false => table::trials(&document.trials, &table::metrics(&document)),
     })
-}
-
-async fn show(global: &Global, selector: &str) -> Outcome {
-    let link = Link::open(global, IfMissing::Fail).await?;
-    let document = documents::trial(&link.fleet, selector).await?;
-    // Old coordinators lack this document, and the rest is useful without it.
-    let system = documents::of_trial(&link.fleet, &document.row.trial, "system").await;
-    let system: SystemUsage = system.unwrap_or_default();
-    let shown = Shown {
-        document,
-        slow_member: bonfire_domain::pace::slow_member(&system),
-        system,
-    };
-    print_result(&shown, || {
-        let mut out = describe(&shown.document);
-        if !shown.system.is_empty() {
-            out.push_str(&format!("\n{}", usage::rows(&shown.system)));
-        }
-        if let Some(slow) = &shown.slow_member {
-            out.push_str(&format!("\n{}\n", text::visible(slow)));
-        }
-        out
-    })
-}
-
-fn describe(document: &TrialDocument) -> String {
-    let row = &document.row;
-    let mut facts = vec![
-        ("trial", row.trial.clone()),
-        ("state", row.state.clone()),
-        ("value", text::optional(row.value)),
-        ("epochs", row.epochs.to_string()),
-        ("parameters", text::parameters(&row.parameters)),
-        (
-            "dataset",
-            document
-                .dataset
-                .as_ref()
-                .map_or_else(|| "-".to_owned(), |d| d.chars().take(12).collect()),
-        ),
-    ];
-    let positive = document.outline().positive;
-    facts.extend(positive.map(|class| ("positive class", text::visible(class))));
-    if let Some(command) = &document.command {
-        facts.push((
-            "command",
-            text::visible(&Vec::from_iter(command.iter().map(|word| text::quoted(word))).join(" ")),
-        ));
-    }
-    if let Some(files) = &document.files {
-        facts.push(("files", files.chars().take(12).collect()));
-    }
-    facts.extend(document.image.clone().map(|digest| ("image", digest)));
-    if let Some(feasible) = row.feasible {
-        let violation = text::optional(row.violation);
-        facts.push((
-            "meets search.require",
-            match feasible {
-                true => "yes".to_owned(),
-                false => format!("no, violated by {violation}"),
-            },
-        ));
-    }
-    for (name, value) in &row.metrics {
-        // The value of the trial may be that of an earlier evaluation.
-        let when = if row.epochs > 1 {
-            " at the last evaluation"
-        } else {
-            ""
-        };
-        facts.push((name.as_str(), format!("{}{when}", text::number(*value))));
-    }
-    if let Some(reason) = &row.reason {
-        facts.insert(2, ("reason", reason.clone()));
-    }
-    if let Some(parent) = &row.parent {
-        facts.push(("forked from", parent.clone()));
-    }
-    facts.extend(
-        row.not_kept
-            .iter()
-            .map(|note| ("files", text::visible(note))),
-    );
-    if row.checkpoints_dropped {
-        facts.push(("checkpoints", DROPPED.to_owned()));
-    }
-    if !document.exact {
-        facts.push((
-            "exact",
-            "no: the hardware, the version or the virtual shards changed after it began".to_owned(),
-        ));
-    }
-    facts.retain(|(_, value)| !value.is_empty());
-    let mut out = table::facts(&facts);
-    if !document.attempt_history.is_empty() {
-        out.push('\n');
-        out.push_str(&table::of(
-            &document.attempt_history,
-            &[
-                ("attempt", Right, &|a| a.attempt.to_string()),
-                ("worker", Left, &|a| a.place()),
-                ("from step", Right, &|a| a.from_step.to_string()),
-                ("started", Left, &|a| table::short_time(&a.started)),
-                ("end", Left, &|a| {
-                    let end = text::attempt_end(a.end.as_deref().unwrap_or("running"));
-                    let note = a.not_counted.as_ref().map_or("", |_| "not counted: ");
-                    text::cut(&format!("{note}{}", end.replace('\n', " ")), 40)
-                }),
-            ],
-        ));
-    }
-    if !document.checkpoints.is_empty() {
-        out.push('\n');
-        out.push_str(&table::checkpoints(&document.checkpoints));
-    }
-    if !document.artifacts.is_empty() {
-        out.push('\n');
-        let count = document.artifacts.len();
-        out.push_str(&artifact::rows(
-            &document.artifacts[..count.min(ARTIFACTS_MAX)],
-        ));
-        if count > ARTIFACTS_MAX {
-            out.push_str(&format!(
-                "all {count}: bonfire trial artifact list {}\n",
-                row.trial
-            ));
-        }
-    }
-    out
 }
 
 /// Prints points while they are read, since there may be millions.
@@ -305,8 +166,10 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
         }
         "completed" if epochs.is_none() && !before.row.checkpoints_dropped => {
             let failure = Error::failed(format!(
-                "{} is completed, after {} epochs",
-                before.row.trial, before.row.epochs
+                "{} is completed, after {} {}s",
+                before.row.trial,
+                before.row.length().0,
+                before.row.length().1
             ));
             return Err(failure.hint(format!("to train it longer: bonfire trial resume {0} --epochs N{flags}; with other values: bonfire trial fork {0}@STEP --set PARAMETER=VALUE{flags} (steps: bonfire checkpoint list {0}{flags})", before.row.trial)));
         }
@@ -434,7 +297,7 @@ async fn follow_to_end(front: &mut Foreground, document: TrialDocument, done: &s
         .follow(&row.sweep, row.limit, Interrupt::Pause)
         .await?;
     let document = documents::trial(&front.link.fleet, &document.row.trial).await?;
-    print_result(&document, || describe(&document))?;
+    print_result(&document, || show::describe(&document, None))?;
     match document.row.state.as_str() {
         "completed" | "pruned" => Ok(Exit::Done),
         _ => Ok(Exit::Failed),

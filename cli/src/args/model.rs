@@ -20,6 +20,9 @@ pub struct Predict {
     /// Copy columns of the input to the output, such as an ID; separated by commas, or repeated
     #[arg(long, value_name = "COLUMN", value_delimiter = ',')]
     pub keep: Vec<String>,
+    /// CSV: put ' before each text that a spreadsheet would compute as a formula
+    #[arg(long)]
+    pub escape_formulas: bool,
     /// Two classes: predict the positive one if it has at least this probability, such as 0.2; best-f1 chooses it on the validation rows
     #[arg(long, value_name = "P|best-f1", value_parser = parse_threshold)]
     pub threshold: Option<Threshold>,
@@ -141,6 +144,9 @@ pub struct Register {
     pub trial: String,
     /// Name of the registered model; created if it does not exist
     pub name: String,
+    /// For your own program: take serve.command, setup and the files from this spec, as they are now
+    #[arg(long, value_name = "FILE")]
+    pub spec: Option<PathBuf>,
     /// Point this alias to the new version
     #[arg(long, value_name = "ALIAS")]
     pub alias: Option<String>,

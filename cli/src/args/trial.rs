@@ -11,9 +11,20 @@ pub enum TrialCommand {
     /// List the trials of a sweep
     #[command(after_help = "Example:\n  bonfire trial list last")]
     List(super::sweep::Named),
-    /// Show a trial with its attempts and checkpoints
+    /// Show a trial: its results, what made them, its attempts and its checkpoints
     #[command(after_help = "Example:\n  bonfire trial show digits-k2f/17 -o json")]
     Show(Named),
+    /// Show what differs between two trials, with a diff of their code
+    #[command(after_help = "Example:\n  bonfire trial diff train-k2f/0 last")]
+    Diff(DiffTrials),
+    /// List the stored files with which a trial's program ran, or write them to a folder
+    #[command(
+        after_help = "Examples:\n  bonfire trial files best\n  bonfire trial files train-k2f/0 old-code"
+    )]
+    Files(TrialFiles),
+    /// Run a trial again with its stored files, data, parameters and seed. The result is a new sweep with one trial
+    #[command(after_help = "Example:\n  bonfire trial repeat train-k2f/17")]
+    Repeat(RepeatTrial),
     /// Show the log output of a trial
     #[command(
         after_help = "Examples:\n  bonfire trial logs digits-k2f/17\n  bonfire trial logs last --follow"
@@ -216,6 +227,30 @@ pub struct ForkTrial {
 #[derive(Clone, Debug, Args)]
 pub struct RefitTrial {
     /// Trial: SWEEP/NUMBER, a sweep for its best trial, or `best` for the best one of the newest sweep
+    pub trial: String,
+    #[command(flatten)]
+    pub local: LocalArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct DiffTrials {
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    pub first: String,
+    /// The trial to compare it with
+    pub second: String,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct TrialFiles {
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    pub trial: String,
+    /// A new or empty folder [default: list the files]
+    pub folder: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct RepeatTrial {
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
     #[command(flatten)]
     pub local: LocalArgs,

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use bonfire_client::{cannot_write, text};
 use bonfire_domain::dataset::Encoding;
+use bonfire_domain::view::Provenance;
 use bonfire_serving::model::TrainedModel;
 use bonfire_serving::model::origin::{fold_note, refit_note};
 use serde_json::{Value, json};
@@ -15,8 +16,13 @@ use crate::output::errors::{Exit, Outcome};
 use crate::output::print;
 
 pub async fn write(global: &Global, model: &str, file: &Path) -> Outcome {
-    let (trained, _) = super::find(global, model).await?;
-    let card = Card::of(&trained);
+    let (trained, link) = super::find(global, model).await?;
+    let mut card = Card::of(&trained);
+    if let Some(link) = link
+        && let Some(provenance) = super::registry::provenance(&link, &trained).await
+    {
+        card.add_provenance(provenance);
+    }
     let is_page = file
         .extension()
         .is_some_and(|extension| extension == "html" || extension == "htm");
@@ -122,6 +128,10 @@ impl Card {
             .output
             .as_ref()
             .and_then(|output| output.classes().get(trained.positive(output)?.class));
+        let (unit, length) = match description.epoch {
+            0 if trained.is_program() => ("Steps", description.step),
+            epoch => ("Epochs", epoch),
+        };
         let facts = [
             ("Task", &description.spec["task"]),
             ("Model", &model["kind"]),
@@ -141,7 +151,11 @@ impl Card {
             ("Cross-validation", &json!(fold_note(description))),
             ("Refit", &json!(refit_note(description))),
             ("Trial", &json!(description.trial)),
-            ("Epochs", &json!(description.epoch)),
+            (unit, &json!(length)),
+            (
+                "Value of the checkpoint",
+                &json!(description.value.filter(|_| trained.is_program())),
+            ),
             ("Dataset", &description.spec["data"]["dataset"]),
             (
                 "Version of the dataset",
@@ -196,6 +210,28 @@ impl Card {
                 ),
             ],
             spec: serde_json::to_string_pretty(&description.spec).unwrap_or_default(),
+        }
+    }
+
+    fn add_provenance(&mut self, mut provenance: Provenance) {
+        provenance.source.append(&mut provenance.data);
+        for (title, header, facts) in [
+            ("Parameters", &["parameter", "value"], provenance.parameters),
+            ("What made it", &["", ""], provenance.source),
+            (
+                "Python packages",
+                &["package", "version"],
+                provenance.packages,
+            ),
+        ] {
+            let rows = Vec::from_iter(facts.into_iter().map(|(name, value)| vec![name, value]));
+            if !rows.is_empty() {
+                self.sections.push(Section {
+                    title,
+                    header,
+                    rows,
+                });
+            }
         }
     }
 

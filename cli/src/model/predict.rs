@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use super::check_output;
 use crate::args::{Global, Predict};
 use crate::output::errors::Outcome;
+use crate::output::formulas::Formulas;
 use crate::output::progress::Transfer;
 use crate::output::{self, notices, print_result};
 
@@ -35,6 +36,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
     let mut rows = EncodedRows::open_keeping(&from, columns.clone(), false, &keep)?;
     let mut writer = args.to.as_deref().map(TableWriter::create).transpose()?;
     let mut printed = Vec::new();
+    let mut formulas = Formulas::of_file(args.to.as_deref(), args.escape_formulas);
     let mut transfer = Transfer::new("predicting", "bytes");
     let mut count = 0;
     while let Some(batch) = rows.next_block()? {
@@ -75,6 +77,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
             ),
         };
         all.extend(table);
+        formulas.check(&mut all);
         match &mut writer {
             Some(writer) => writer.write(&all)?,
             None => printed.extend(objects(&all)),
@@ -84,6 +87,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
     }
     writer.map(TableWriter::finish).transpose()?;
     drop(transfer);
+    formulas.warn_unless_escaped();
     let notes = rows.notes();
     notices(&rows.assumptions());
     notices(&notes);

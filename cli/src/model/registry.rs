@@ -3,17 +3,16 @@
 use bonfire_client::api::{artifact_path, escape, mlflow_path};
 use bonfire_client::{Client, Conflict, Error};
 use bonfire_domain::retraining::Package;
-use bonfire_domain::view::{run_id, time_text};
+use bonfire_domain::view::{Provenance, run_id, time_text};
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::bodies::mlflow::{
     AliasHistory, ModelResponse, ModelsPage, VersionResponse, VersionsPage,
 };
 use bonfire_proto::bodies::{AliasChange, RegisteredModel, Version};
-use bonfire_serving::model::Threshold;
 use bonfire_serving::model::trained::{
     DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS,
 };
-use bonfire_serving::model::versions::newest_version;
+use bonfire_serving::model::versions::{folder_of, newest_version};
 use bytes::Bytes;
 use http::Method;
 use serde::Serialize;
@@ -25,6 +24,9 @@ use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::table::{self, Left, Right};
 use crate::output::{self, print_result};
+
+/// The file of a version that says what has made it, also after its sweep is deleted.
+const PROVENANCE: &str = "provenance.json";
 
 /// `model register -o json`.
 #[derive(Serialize)]
@@ -45,7 +47,7 @@ struct ModelDocument {
 pub async fn register(global: &Global, args: &Register, prepare: impl super::Prepare) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let name = &args.name;
-    let added = add_version(&link, &args.trial, name, args.threshold).await?;
+    let added = add_version(&link, args).await?;
     let number = &added.version.version;
     if let Some(alias) = &args.alias {
         prepare(&link, name, number, alias).await?;
@@ -56,15 +58,14 @@ pub async fn register(global: &Global, args: &Register, prepare: impl super::Pre
     })
 }
 
-async fn add_version(
-    link: &Link,
-    trial: &str,
-    name: &str,
-    threshold: Option<Threshold>,
-) -> Result<AddedVersion, Error> {
+async fn add_version(link: &Link, args: &Register) -> Result<AddedVersion, Error> {
+    let (trial, name) = (&args.trial, &args.name);
     bonfire_client::sweep::own::check(&link.fleet, trial).await?;
     let mut trained = TrainedModel::from_fleet(link, trial).await?;
-    trained.set_threshold(Some(link), threshold).await?;
+    if let Some(spec) = &args.spec {
+        super::serving_files::take_from(link, spec, &mut trained).await?;
+    }
+    trained.set_threshold(Some(link), args.threshold).await?;
     output::notices(trained.threshold_note().as_slice());
     let package = store_files(link, &mut trained, name).await?;
     let tags = package.tags.iter();
@@ -111,6 +112,9 @@ pub async fn store_files(
         }
         false => files.push((WEIGHTS, trained.weights.clone())),
     }
+    if let Some(provenance) = provenance(client, trained).await {
+        files.push((PROVENANCE, json!(provenance).to_string().into()));
+    }
     for (file, content) in files {
         let path = artifact_path(&format!("{folder}/{file}"));
         api.send(Method::PUT, &path, content).await?;
@@ -128,6 +132,40 @@ pub async fn store_files(
         run: run_id(trial),
         tags: tags.map(|(key, value)| (key.to_owned(), value)).into(),
         other_classes: None,
+    })
+}
+
+/// What has made a model. `None` if the fleet no longer knows.
+pub async fn provenance(client: &Client, trained: &TrainedModel) -> Option<Provenance> {
+    if let Some(entry) = &trained.entry
+        && let Ok(stored) = client
+            .api()
+            .get(&artifact_path(&format!(
+                "{}/{PROVENANCE}",
+                folder_of(entry)
+            )))
+            .await
+    {
+        return Some(stored);
+    }
+    let Provenance {
+        trial,
+        parameters,
+        source,
+        data,
+        packages,
+        ..
+    } = crate::trial::provenance::read(client, &trained.description.trial)
+        .await
+        .ok()?;
+    // Everybody can read the stored file, so it has no variables.
+    Some(Provenance {
+        trial,
+        parameters,
+        source,
+        data,
+        packages,
+        ..Provenance::default()
     })
 }
 

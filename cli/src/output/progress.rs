@@ -165,12 +165,12 @@ fn table(progress: &SweepProgress) -> String {
     let mut out = String::new();
     for t in &progress.running {
         let value = text::optional(t.value);
+        let (length, unit) = t.length();
         let worker = t.worker.iter().map(|worker| format!(" on {worker}"));
         let line = format!(
-            "  {}{}  epoch {}  {} {value}  {}",
+            "  {}{}  {unit} {length}  {} {value}  {}",
             t.trial,
             worker.collect::<String>(),
-            t.epochs,
             progress.metric,
             text::parameters(&t.parameters)
         );

@@ -11,6 +11,7 @@ pub use comfy_table::CellAlignment::{Left, Right};
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 
 pub use self::best::leaderboard;
+use self::best::{length, unit};
 
 /// Maximum width in characters.
 pub const WIDTH: u16 = 100;
@@ -147,6 +148,11 @@ pub fn sweeps(rows: &[SweepRow]) -> String {
         Some(limit) if limit > s.trials => format!("{}/{limit}", s.trials),
         _ => s.trials.to_string(),
     };
+    let purpose = match rows.iter().filter(|s| s.command.is_some()).count() {
+        0 => "objective",
+        jobs if jobs == rows.len() => "command",
+        _ => "objective/command",
+    };
     let data = |s: &SweepRow| s.dataset.iter().flat_map(|d| d.chars().take(8)).collect();
     with_owners(
         rows,
@@ -160,7 +166,9 @@ pub fn sweeps(rows: &[SweepRow]) -> String {
             ("best", Right, &|s| {
                 text::optional(s.best.as_ref().map(|best| best.value))
             }),
-            ("objective", Left, &|s| s.objective.title()),
+            (purpose, Left, &|s| {
+                s.command.clone().unwrap_or_else(|| s.objective.title())
+            }),
             ("data", Left, &data),
             ("started", Left, &|s| short_time(&s.started)),
             ("time", Right, &|s| text::seconds(s.seconds)),
@@ -204,10 +212,11 @@ fn values(row: &TrialRow, metrics: &[impl AsRef<str>]) -> Vec<String> {
 /// A table of trials in the given order.
 pub fn trials(rows: &[TrialRow], metrics: &[impl AsRef<str>]) -> String {
     let forks = rows.iter().any(|t| t.parent.is_some());
+    let unit = unit(rows);
     let row = |t: &TrialRow| {
         let mut cells = vec![t.trial.clone(), state(t), t.attempts.to_string()];
         cells.extend(values(t, metrics));
-        cells.push(t.epochs.to_string());
+        cells.push(length(t, unit));
         if forks {
             // The parent belongs to the same sweep.
             let parent = t.parent.as_deref().unwrap_or("-");
@@ -219,7 +228,7 @@ pub fn trials(rows: &[TrialRow], metrics: &[impl AsRef<str>]) -> String {
     };
     let mut header = vec!["trial", "state", "attempts"];
     header.extend(metrics.iter().map(AsRef::as_ref));
-    header.push("epochs");
+    header.push(unit);
     header.extend(forks.then_some("forked from"));
     header.push("parameters");
     let numbers: Vec<usize> = (2..4 + metrics.len()).collect();

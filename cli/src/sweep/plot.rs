@@ -100,6 +100,7 @@ struct Curves {
 struct Curve {
     number: u32,
     epochs: Vec<f64>,
+    steps: Vec<f64>,
     values: Vec<Option<f64>>,
 }
 
@@ -116,22 +117,24 @@ pub async fn sweep(global: &Global, args: &PlotSweep) -> Outcome {
     let ranked: Vec<u32> = rank(&document).iter().map(|trial| trial.number).collect();
     let rank = |curve: &Curve| ranked.iter().position(|number| *number == curve.number);
     let mut lines: Vec<(usize, Line)> = Vec::new();
+    let by_step = curves.trials.iter().any(|curve| needs_steps(&curve.epochs));
     for curve in curves.trials {
         let rank = rank(&curve).unwrap_or(usize::MAX);
+        let places = if by_step { curve.steps } else { curve.epochs };
         let values = curve.values.iter().map(|value| value.unwrap_or(f64::NAN));
         let line = Line {
             name: match rank < NAMED_MAX {
                 true => format!("trial {}", curve.number),
                 false => String::new(),
             },
-            points: curve.epochs.iter().copied().zip(values).collect(),
+            points: places.into_iter().zip(values).collect(),
         };
         lines.push((rank, line));
     }
     lines.sort_by_key(|(rank, _)| *rank);
     let chart = Chart {
         title: format!("{} of {}", curves.key, document.sweep),
-        x: "epoch".to_owned(),
+        x: if by_step { "step" } else { "epoch" }.to_owned(),
         lines: lines.into_iter().map(|(_, line)| line).collect(),
     };
     chart.show(args.file.as_deref())
@@ -141,26 +144,38 @@ pub async fn trial(global: &Global, args: &PlotTrial) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;
     let mut points = documents::metrics(&link.fleet, &trial, &args.keys).await?;
-    let mut lines: BTreeMap<String, Vec<(f64, f64)>> = BTreeMap::new();
+    let mut lines: BTreeMap<String, Vec<[f64; 3]>> = BTreeMap::new();
     while let Some(batch) = points.next().await? {
         for point in batch {
             let value = point.value.unwrap_or(f64::NAN);
             lines
                 .entry(point.key)
                 .or_default()
-                .push((point.epoch, value));
+                .push([point.epoch, point.step as f64, value]);
         }
     }
     if args.keys.is_empty() && lines.keys().any(|key| key.contains("loss")) {
         lines.retain(|key, _| key.contains("loss"));
     }
-    let line = |(name, points)| Line { name, points };
+    let by_step = lines
+        .values()
+        .any(|points| needs_steps(&Vec::from_iter(points.iter().map(|[epoch, ..]| *epoch))));
+    let point = |[epoch, step, value]: [f64; 3]| (if by_step { step } else { epoch }, value);
+    let line = |(name, points): (String, Vec<[f64; 3]>)| Line {
+        name,
+        points: points.into_iter().map(point).collect(),
+    };
     let chart = Chart {
         title: trial,
-        x: "epoch".to_owned(),
+        x: if by_step { "step" } else { "epoch" }.to_owned(),
         lines: lines.into_iter().map(line).collect(),
     };
     chart.show(args.file.as_deref())
+}
+
+/// Whether epochs cannot tell the points of a curve apart.
+fn needs_steps(epochs: &[f64]) -> bool {
+    epochs.windows(2).any(|pair| pair[0] == pair[1])
 }
 
 /// Pairs of neighbouring points. The last point is also paired with itself, so that a single one is visible.

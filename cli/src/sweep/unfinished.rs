@@ -11,8 +11,9 @@ pub fn hint(document: &SweepDocument, flags: &str) -> Option<String> {
     if may_continue || trial.state != "pruned" || trial.epochs >= end {
         return None;
     }
+    let (_, unit) = trial.length();
     Some(format!(
-        "The best trial was stopped early, after {} of {end} epochs; to train it to the end: bonfire trial resume {}{flags}",
+        "The best trial was stopped early, after {} of {end} {unit}s; to train it to the end: bonfire trial resume {}{flags}",
         trial.epochs, best.trial
     ))
 }

@@ -25,7 +25,7 @@ mod pieces;
 mod queue;
 mod request;
 pub(crate) mod run_curves;
-mod selectors;
+pub(crate) mod selectors;
 mod system;
 mod thinning;
 mod trial;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::cluster::{Cluster, Sweep, Trial, TrialState};
-use bonfire_domain::view::{parameters_json, run_id};
+use bonfire_domain::view::{job_command, parameters_json, run_id, value_name};
 use bonfire_domain::{TrialId, WallMs};
 use bonfire_records::{Metric, Pair, RunsError, TrialRun, Write};
 use tokio::sync::Mutex;
@@ -145,7 +145,20 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
     let (first_attempt, last_attempt) = (trial.history.first(), trial.history.last());
     let ended = last_attempt.and_then(|attempt| Some(time(attempt.ended.as_ref()?.0)));
     let objective = &sweep.spec.objective.metric;
-    if let Some(value) = sweep.value_of(trial) {
+    let value = sweep.value_of(trial);
+    // A trial that fails may lose its value.
+    let name = value.map_or_else(|| format!("last {objective}"), |_| value_name(&sweep.spec));
+    let tags = [
+        ("bonfire.objective", (!objective.is_empty()).then_some(name)),
+        ("bonfire.command", job_command(&sweep.spec)),
+    ];
+    let tag = |(key, value): (&str, Option<String>)| {
+        Some(Pair {
+            key: key.to_owned(),
+            value: value?,
+        })
+    };
+    if let Some(value) = value {
         // A run shows the value of the trial, which need not be the last one.
         last_values.retain(|(key, _)| key != objective);
         last_values.push((objective.clone(), value));
@@ -174,6 +187,7 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
         sweep: sweep.name.clone(),
         owner: sweep.owner().map(str::to_owned),
         trial: label,
+        tags: tags.into_iter().filter_map(tag).collect(),
         status: match trial.state {
             TrialState::Pending | TrialState::Paused => "SCHEDULED",
             TrialState::Running => "RUNNING",

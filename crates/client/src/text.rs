@@ -214,11 +214,7 @@ pub fn wrap(parts: &[String], between: &str, width: usize) -> String {
 
 /// Quotes a word for a shell, if necessary.
 pub fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+,=".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    bonfire_domain::arguments::shell_line(&[word])
 }
 
 /// `1 trial`, `2 trials`.

@@ -96,6 +96,7 @@ mod tests {
                 attempts: 1,
                 value: (number != 3).then_some(value),
                 epochs: 1,
+                steps: None,
                 parameters,
                 worker: None,
                 reason: None,

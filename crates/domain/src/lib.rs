@@ -30,6 +30,7 @@ pub mod password;
 pub mod placement;
 pub mod pool;
 pub mod reason;
+pub mod repeat;
 pub mod restore;
 pub mod retraining;
 pub mod select;

@@ -240,6 +240,11 @@ pub enum WorkerEvent {
         epoch: u64,
         value: f64,
     },
+    /// All Python packages that the program has imported so far, each as `name==version`.
+    Imported {
+        id: AttemptId,
+        packages: Vec<String>,
+    },
 }
 
 impl WorkerEvent {
@@ -256,6 +261,7 @@ impl WorkerEvent {
             | WorkerEvent::KeptLarge { id, .. }
             | WorkerEvent::Warned { id, .. }
             | WorkerEvent::CountsEpochs { id, .. }
+            | WorkerEvent::Imported { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => Some(*id),
             WorkerEvent::Prepared { .. } => None,
         }

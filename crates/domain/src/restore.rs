@@ -58,6 +58,7 @@ impl RestoreMark {
             | WorkerEvent::Warned { id, .. }
             | WorkerEvent::Withdrawn { id, .. }
             | WorkerEvent::CountsEpochs { id, .. }
+            | WorkerEvent::Imported { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => id,
             // Its key is a digest, which means the same in every fleet.
             WorkerEvent::Prepared { .. } => return,

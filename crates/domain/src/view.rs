@@ -12,6 +12,7 @@ mod loading;
 mod objective;
 mod outline;
 mod pools;
+mod provenance;
 mod queue;
 mod reported;
 mod row;
@@ -49,6 +50,10 @@ pub use loading::LoadingDocument;
 pub use objective::ObjectiveDocument;
 pub use outline::SpecOutline;
 pub use pools::{JobDocument, PoolDocument};
+pub use provenance::{
+    CodeDiff, Facts, FileDiff, Provenance, StoredFile, hides_program, job_command, provenance,
+    stored_files, value_name,
+};
 pub use queue::{QueueDocument, RunningEntry, UserEntry, WaitingEntry, queue};
 pub use reported::reported_values;
 pub use row::{TrialRow, trial_row};
@@ -202,6 +207,15 @@ pub struct SweepRow {
     /// Some of the running trials.
     #[serde(default)]
     pub running: Vec<TrialRow>,
+    /// Whether the value of a trial is its mean over folds or seeds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub averages: bool,
+    /// Whether it runs in place, under an account or with a terminal, so that only its owner may retry it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub personal: bool,
+    /// The command of a program without a search.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
 }
 
 impl SweepRow {
@@ -407,6 +421,13 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
         dataset: sweep.dataset.map(|version| version.hex()),
         warnings: warnings::reported(sweep),
         running: running(sweep),
+        averages: sweep.spec.is_mean_over_instances(),
+        personal: sweep
+            .spec
+            .program
+            .iter()
+            .any(|one| one.here.is_some() || one.account.is_some() || one.console),
+        command: job_command(&sweep.spec),
     }
 }
 

@@ -41,6 +41,8 @@ def _run_hidden_module() -> None:
 _register()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_register)
+if sys.hexversion >= 0x03070000:
+    __import__("bonfire_packages")
 if "BONFIRE_OBSERVE" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_observe")
 if "BONFIRE_THREADS" in os.environ and sys.hexversion >= 0x03070000:

@@ -26,6 +26,8 @@ pub struct TrialRun {
     pub started: Option<i64>,
     pub ended: Option<i64>,
     pub parameters: Vec<Pair>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<Pair>,
     /// The last value of each metric.
     pub metrics: Vec<Metric>,
 }
@@ -76,6 +78,9 @@ pub(crate) fn put(
         ];
         let owner = trial.owner.as_ref().map(|owner| (crate::OWNER_TAG, owner));
         for (key, value) in texts.into_iter().chain(owner) {
+            tags.execute((number, key, value))?;
+        }
+        for Pair { key, value } in &trial.tags {
             tags.execute((number, key, value))?;
         }
         for Pair { key, value } in &trial.parameters {

@@ -1,7 +1,9 @@
 //! Events that workers report.
 
 use bonfire_domain::AttemptId;
-use bonfire_domain::cluster::{ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, NOT_KEPT_NOTES_MAX};
+use bonfire_domain::cluster::{
+    ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, NOT_KEPT_NOTES_MAX, PACKAGES_MAX,
+};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::order::WorkerEvent;
@@ -90,6 +92,11 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 counts_from_zero: Some(from_zero),
                 ..pb::Kept::default()
             }),
+            WorkerEvent::Imported { id, packages } => Event::Kept(pb::Kept {
+                attempt: Some(id.into()),
+                packages,
+                ..pb::Kept::default()
+            }),
             WorkerEvent::ImageResolved { id, digest } => Event::ImageResolved(pb::ImageResolved {
                 attempt: Some(id.into()),
                 digest,
@@ -157,6 +164,15 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
             }) => WorkerEvent::CountsEpochs {
                 id: attempt_id("kept.attempt", attempt)?,
                 from_zero,
+            },
+            Event::Kept(m) if !m.packages.is_empty() => WorkerEvent::Imported {
+                id: attempt_id("kept.attempt", m.attempt)?,
+                packages: m
+                    .packages
+                    .into_iter()
+                    .take(PACKAGES_MAX)
+                    .map(|one| cut(one, NAME_BYTES_MAX))
+                    .collect(),
             },
             Event::Kept(m) => {
                 check_max("kept.files", m.files.len(), ARTIFACTS_MAX)?;

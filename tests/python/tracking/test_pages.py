@@ -3,23 +3,18 @@
 import itertools
 import json
 import math
-import os
 import re
-import time
-import urllib.request
-from pathlib import Path
 
 import pytest
 
-from support import needs
 from support.fleet import fleet
 from support.paths import ROOT
 from support.waiting import wait_until
+from tracked import call, log_run, new_experiment, post, run_names
 
 sync_api = pytest.importorskip("playwright.sync_api")
 expect = sync_api.expect
 expect.set_options(timeout=20_000)
-SHOTS = Path(os.environ.get("CARGO_TARGET_DIR", "target")) / "screenshots"
 
 
 # A program that reports a point, and goes on when the test lets it.
@@ -40,68 +35,6 @@ def server(tmp_path_factory):
         running.folder = folder
         running.run("run", "configs/digits.yaml", "--quiet", "--set", "search.limit.trials=6", "--set", "name=digits")
         yield running
-
-
-@pytest.fixture(scope="module")
-def browser():
-    with sync_api.sync_playwright() as playwright:
-        program = needs.program("chromium", "chromium-browser", "google-chrome")
-        chromium = playwright.chromium.launch(executable_path=program, args=["--no-sandbox"])
-        yield chromium
-        chromium.close()
-
-
-@pytest.fixture
-def page(server, browser, request):
-    context = browser.new_context(base_url=server.url, viewport={"width": 1200, "height": 900})
-    page = context.new_page()
-    problems = []
-    page.on("pageerror", lambda error: problems.append(str(error)))
-    page.goto(f"/#token={server.token}")
-    page.get_by_role("heading", name="Overview").wait_for()
-    yield page
-    SHOTS.mkdir(parents=True, exist_ok=True)
-    page.screenshot(path=SHOTS / f"{request.node.name}.png", full_page=True)
-    context.close()
-    assert problems == []
-
-
-def call(server, path, body, method="POST"):
-    headers = {"Authorization": f"Bearer {server.token}", "Content-Type": "application/json"}
-    data = body if isinstance(body, bytes) else json.dumps(body).encode()
-    return json.load(urllib.request.urlopen(urllib.request.Request(server.url + path, data, headers, method=method)))
-
-
-def post(server, path, /, **body):
-    return call(server, f"/api/2.0/mlflow/{path}", body)
-
-
-def new_experiment(server, name):
-    return post(server, "experiments/create", name=name)["experiment_id"]
-
-
-def log_run(server, experiment, name, metrics=None, params=None, tags=None):
-    """Logs a finished run with a list of values for each metric, and returns its ID."""
-
-    def pairs(values):
-        return [{"key": key, "value": str(value)} for key, value in (values or {}).items()]
-
-    run = post(server, "runs/create", experiment_id=experiment, run_name=name, tags=pairs(tags))["run"]["info"][
-        "run_id"
-    ]
-    points = [
-        {"key": key, "value": value, "step": step, "timestamp": 1000 * step}
-        for key, values in (metrics or {}).items()
-        for step, value in enumerate(values)
-    ]
-    for start in range(0, max(len(points), 1), 900):
-        post(server, "runs/log-batch", run_id=run, metrics=points[start : start + 900], params=pairs(params))
-    post(server, "runs/update", run_id=run, status="FINISHED", end_time=int(time.time() * 1000))
-    return run
-
-
-def run_names(page):
-    return page.get_by_role("table", name="Runs", exact=True).locator("td.name a")
 
 
 def best_of(server):

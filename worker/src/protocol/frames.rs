@@ -304,6 +304,8 @@ pub enum ExecutorMessage {
     CountsEpochs {
         from_zero: bool,
     },
+    /// All Python packages that the program has imported so far.
+    Imported(Vec<String>),
     /// The evaluation at `step` is from a validation that was cut short. `value`: the last one of that validation.
     Withdrawn {
         step: u64,

@@ -35,7 +35,8 @@ pub fn leaderboard(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> String {
             values(t, metrics).swap_remove(index)
         }));
     }
-    first.push(column("epochs", true, &|_, t| t.epochs.to_string()));
+    let unit = unit(rows.iter().copied());
+    first.push(column(unit, true, &|_, t| length(t, unit)));
     first.push(column("state", false, &|_, t| state(t)));
     let mut tables = vec![first];
     let mut shared = Vec::new();
@@ -75,6 +76,22 @@ pub fn leaderboard(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> String {
         ));
     }
     parts.join("\n")
+}
+
+/// The title of the column that says how far trials have come.
+pub(super) fn unit<'a>(rows: impl IntoIterator<Item = &'a TrialRow>) -> &'static str {
+    let begun = rows.into_iter().filter(|row| row.length() != (0, "epoch"));
+    match begun.map(|row| row.steps.is_some()).min() {
+        Some(true) => "steps",
+        _ => "epochs",
+    }
+}
+
+pub(super) fn length(row: &TrialRow, unit: &str) -> String {
+    row.steps
+        .filter(|_| unit == "steps")
+        .unwrap_or(row.epochs)
+        .to_string()
 }
 
 /// The parameters of all trials, each with the last part of its path, or all of it if two would look the same.

@@ -56,7 +56,7 @@ pub(super) async fn resolve(
 }
 
 /// Like [`resolve`], for the selector of a trial or checkpoint.
-pub(super) async fn trial(
+pub(crate) async fn trial(
     context: &Context,
     text: String,
     only_reads: bool,

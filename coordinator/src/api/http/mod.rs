@@ -10,6 +10,7 @@ mod mlflow;
 mod monitoring;
 mod outputs;
 pub(crate) mod pages;
+mod provenance;
 mod ranges;
 mod retrainings;
 mod rollouts;
@@ -55,6 +56,7 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .merge(mlflow::routes())
         .merge(outputs::routes())
         .merge(pages::routes())
+        .merge(provenance::routes())
         .merge(ranges::routes())
         .merge(retrainings::routes())
         .merge(rollouts::routes())

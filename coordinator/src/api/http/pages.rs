@@ -23,6 +23,7 @@ macro_rules! files {
 }
 const FILES: &[(&str, &str)] = &files![
     "app.js",
+    "caller.js",
     "chart.js",
     "compare.js",
     "datasets.js",
@@ -30,18 +31,22 @@ const FILES: &[(&str, &str)] = &files![
     "experiment.js",
     "figure.js",
     "files.js",
+    "filter.js",
     "format.js",
     "icon.svg",
     "metrics.js",
     "models.js",
+    "notes.js",
     "overview.js",
     "parallel.js",
     "parts.js",
     "plot.js",
+    "provenance.js",
     "queue.js",
     "requests.js",
     "run.js",
     "runs.js",
+    "seeds.js",
     "series.js",
     "sidebar.js",
     "style.css",
@@ -76,6 +81,7 @@ pub(super) fn routes() -> Router<Context> {
     pages
         .route("/pages/{*file}", get(page_file))
         .route("/login", post(login))
+        .route("/v1/caller", get(caller))
         .route("/show/{digest}/{*name}", get(show_file))
 }
 
@@ -126,6 +132,13 @@ async fn login(State(context): State<Context>, headers: HeaderMap) -> Response {
         "{cookie_name}={token}; Path=/; Max-Age={LOGIN_SECONDS}; HttpOnly; SameSite=Strict{secure}"
     );
     ([(header::SET_COOKIE, cookie)], axum::Json(json!({}))).into_response()
+}
+
+/// What the token of the request may do, so that pages offer nothing else.
+async fn caller() -> Response {
+    use crate::access::{caller, permissions::Group};
+    let may_change = caller::current().is_some_and(|who| who.party.may(Group::Change));
+    axum::Json(json!({ "name": caller::user(), "may_change": may_change, "only_own": caller::submitter().is_some() })).into_response()
 }
 
 /// The content type of a logged file.

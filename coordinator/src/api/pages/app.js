@@ -1,5 +1,6 @@
 // Shows the page for the current address, keeps it up to date, and asks for a token if necessary.
 
+import { forgetCaller, loadCaller } from "./caller.js";
 import { comparePage } from "./compare.js";
 import { datasetPage, datasetsPage } from "./datasets.js";
 import { act, h, patch } from "./dom.js";
@@ -45,6 +46,7 @@ let [isLoaded, isLoading, isOutdated, sidebarTime] = [false, false, false, 0];
 async function login(token) {
   const response = await fetch("/login", { method: "POST", headers: { authorization: `Bearer ${token}` } });
   if (!response.ok) throw new Error("This token is unknown. The command bonfire open logs you in.");
+  forgetCaller();
 }
 
 function loginView() {
@@ -100,7 +102,7 @@ async function update() {
   [isLoading, isOutdated] = [true, false];
   const started = performance.now();
   try {
-    await page.load();
+    await Promise.all([page.load(), loadCaller()]);
     [isLoaded, loadError] = [true, loadError instanceof LoggedOut ? null : loadError];
     draw();
     if (!isOutdated) await page.loadMore?.();

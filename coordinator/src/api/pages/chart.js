@@ -50,6 +50,7 @@ function legend(series, hidden) {
  * series: [{ name, x: [], y: [], colour }], with ascending `x`. A series may also have:
  * - `dash`, `pale` or `faint` for its line. Faint ones are not in the legend.
  * - `points`: it has no line, and `x` in any order. `names` and `hrefs` then describe each point; otherwise `href` is its link.
+ * - `band`: [low, high] for each x.
  * - `group`, `label` and `value` for the legend.
  *
  * options: { x, y }, the names of the axes, and perhaps:

@@ -1,6 +1,8 @@
 // The list of experiments, and the page of one: its runs and trials in a table, beside the curves of the ticked ones.
 
+import { mayChange } from "./caller.js";
 import { act, choices, h, redraw, reload } from "./dom.js";
+import { runFilter } from "./filter.js";
 import { byName, count, distinct } from "./format.js";
 import { metricsView } from "./metrics.js";
 import { button, card, checkbox, empty, experimentLink, heading, link, problem, quiet, sweepLink, toggle, when } from "./parts.js";
@@ -10,6 +12,7 @@ import {
   childrenFilter,
   choose,
   chosenIds,
+  commandColumns,
   compareButton,
   curveReader,
   keyColumn,
@@ -83,7 +86,7 @@ function filterForm() {
     type: "search",
     name: "filter",
     value: choices.get("filter", ""),
-    placeholder: "metrics.loss < 0.1 and params.lr > 0.01",
+    placeholder: "resnet since yesterday and metrics.loss < 0.1",
     "aria-label": "Filter runs",
     spellcheck: "false",
     oninput: (event) => event.target.value === "" && search({ filter: null }),
@@ -162,7 +165,7 @@ export function experimentPage(id) {
   }
 
   async function readRows() {
-    const filter = choices.get("filter", "");
+    const filter = runFilter(choices.get("filter", ""));
     // A filter also finds children whose parents it does not find, so its result is not grouped.
     const query = { experiment: id, filter, order: orderText(), deleted: showsDeleted(), grouped: choices.get("group") === "1" && !filter };
     const page = await readRuns({ ...query, offset: (chosenPage("page") - 1) * PAGE_ROWS });
@@ -198,7 +201,7 @@ export function experimentPage(id) {
       if (choices.get("filter")) return empty("No run matches the filter.");
       return showsDeleted() ? empty("No run is deleted.") : empty("There are no runs yet. Log one with MLflow's client:", loggingHelp());
     }
-    const keyColumns = shown.map(keyColumn).filter(Boolean);
+    const keyColumns = shown.map((one) => keyColumn(one, rows));
     const ofObjective = keyColumns.find((column) => column.id === `metrics.${objective?.metric}`);
     if (ofObjective) ofObjective.descends = objective.goal === "maximize";
     const { state, started, duration } = RUN_COLUMNS;
@@ -212,6 +215,7 @@ export function experimentPage(id) {
       started,
       duration,
       ...keyColumns,
+      ...commandColumns(rows, (run) => run.tags.get("bonfire.command")).filter((column) => !shown.includes(column.id)),
     ];
     const chosen = chosenIds();
     return [
@@ -228,13 +232,14 @@ export function experimentPage(id) {
       await Promise.all(ids.map((run_id) => call(`${MLFLOW}/runs/${verb}`, { run_id })));
       choose([]);
     };
-    return ids.length > 0 && button(showsDeleted() ? "Restore" : "Delete", () => act(change));
+    const isAllowed = (one) => mayChange([...rows, ...(plotted ?? [])].find((run) => run.id === one)?.owner);
+    return ids.length > 0 && ids.every(isAllowed) && button(showsDeleted() ? "Restore" : "Delete", () => act(change));
   }
 
   function view() {
     // The column by which the rows are sorted is always shown.
     const ids = choices.all("column").length > 0 ? choices.all("column") : defaults;
-    const shown = distinct([...ids, order().id]).filter(keyColumn);
+    const shown = distinct([...ids, order().id]).filter((one) => keyColumn(one));
     const sweeps = distinct(rows.filter((run) => run.trial).map((run) => run.tags.get("bonfire.sweep"))).slice(0, 3);
     const amount = h("span", { class: "quiet", role: "status" }, count(total, isGrouped ? "top-level run" : "run"));
     const tools = [

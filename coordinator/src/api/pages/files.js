@@ -42,16 +42,30 @@ export function fileList(name, files) {
   return h("div", { class: "files" }, shown.map(entry), more);
 }
 
+/** The name that MLflow's `log_image` gives to an image with a key. Older clients write % and # for + and ~. */
+const LOGGED_IMAGE = /^images\/(.+)[+%]step[+%](-?\d+)[+%]timestamp[+%]/;
+
+/** The images with their captions, without the small copies that MLflow's client adds. */
+function gallery(files) {
+  const names = new Set(files.map((file) => file.name));
+  const isCopy = ({ name }) => /[+%]compressed\.webp$/.test(name) && names.has(name.replace(/.compressed\.webp$/, ".png"));
+  return sorted(files.filter((file) => isImage(file) && !isCopy(file))).map((file) => {
+    const [, key, step] = LOGGED_IMAGE.exec(file.name) ?? [];
+    return { ...file, caption: key?.replaceAll(/[~#]/g, "/") ?? file.name, step };
+  });
+}
+
 /** The images as a gallery, and a list of the other files. */
 export function fileCards(files) {
-  const [images, others] = [sorted(files.filter(isImage)), files.filter((file) => !isImage(file))];
+  const [images, others] = [gallery(files), files.filter((file) => !isImage(file))];
   const [shown, more] = firstOf("images", images, IMAGES_SHOWN);
   const image = (file) =>
     h(
       "a",
       { key: file.name, href: url(file), title: file.name },
       h("img", { loading: "lazy", src: url(file), alt: "" }),
-      h("span", {}, file.name),
+      h("span", {}, file.caption),
+      file.step && h("div", { class: "quiet" }, `step ${file.step}`),
     );
   return [
     images.length > 0 && card("Images", [h("div", { class: "gallery" }, shown.map(image)), more]),

@@ -55,5 +55,6 @@ export const byName = collator.compare;
 
 export const distinct = (values) => [...new Set(values)];
 
-/** The metric of an objective, with the class that it is about. */
-export const objectiveTitle = (objective) => (objective.class ? `${objective.metric} of "${objective.class}"` : objective.metric);
+/** The metric of an objective, with the class that it is about, and with "last" or "mean" unless the best value counts. */
+export const objectiveTitle = (objective) =>
+  [objective.value, objective.metric, objective.class && `of "${objective.class}"`].filter(Boolean).join(" ");

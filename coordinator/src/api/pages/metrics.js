@@ -5,6 +5,7 @@ import { choices, h } from "./dom.js";
 import { bytes, count, distinct, number } from "./format.js";
 import { card, empty, firstOf, fold, searchField, select, tiles, toggle } from "./parts.js";
 import { address, call } from "./requests.js";
+import { BAND_NOTE, averagesSeeds, meanLines, seedKey, seedsToggle } from "./seeds.js";
 import { COLOURS, byInterest, colour, grouped, isSystem, isTechnical, likelyGoal, smooth } from "./series.js";
 import { grid } from "./table.js";
 
@@ -18,12 +19,15 @@ export async function readCurves(query) {
   return new Map(curves.map(([key, curve]) => [key, { ...curve, values: curve.values.map(Number) }]));
 }
 
-/** The settings of all charts of a page. */
-export function chartSettings(hasEpochs) {
+/** The settings of all charts of a page. Epochs are the first choice only if they tell the points of each curve apart. */
+export function chartSettings(curves) {
+  const drawn = curves.filter((curve) => curve.values.length > 0);
+  const hasEpochs = drawn.every(({ epochs }) => epochs.length > 0) && drawn.some(({ epochs }) => epochs.at(-1) > 0);
+  const needsSteps = drawn.some(({ epochs }) => epochs.some((epoch, i) => epoch === epochs[i + 1]));
   const axes = [...(hasEpochs ? ["epoch"] : []), "step", "time"];
   return {
     axes,
-    by: axes.find((axis) => axis === choices.get("by")) ?? axes[0],
+    by: axes.find((axis) => axis === choices.get("by")) ?? (needsSteps ? "step" : axes[0]),
     smoothing: Math.min(0.99, Math.max(0, Number(choices.get("smooth")) || 0)),
     log: choices.get("log") === "1",
     typical: choices.get("outliers") !== "1",
@@ -74,17 +78,20 @@ function metricChart({ title, keys }, runs, settings) {
           settings.smoothing,
         );
         const at = keys.indexOf(key);
-        if (!settings.compares) return { ...points, name: key, colour: colour(at), value: formatOf(key)(values.at(-1)) };
+        if (!settings.compares) return { ...points, name: key, colour: colour(at), value: `last ${formatOf(key)(values.at(-1))}` };
         // When the colours are used up, lines differ by their dashes.
         const dash = DASHES[(at + keys.length * Math.floor(index / COLOURS)) % DASHES.length];
         const name = keys.length > 1 ? `${run.name} ${key}` : run.name;
-        return { ...points, name, label: run.name, group: run.id, href: run.href, colour: colour(index), dash, pale: at > 0 };
+        const style = { colour: colour(index), dash, pale: at > 0 };
+        return { ...points, ...style, name, label: run.name, group: run.id, href: run.href, seedKey: seedKey(run) + key };
       });
   };
-  const series = runs.flatMap(seriesOf);
+  const lines = runs.flatMap(seriesOf);
+  const series = settings.compares && averagesSeeds() ? meanLines(lines) : lines;
   const isThinned = runs.some((run) => keys.some((key) => run.curves.get(key)?.count > run.curves.get(key)?.values.length));
   const notes = [
     settings.compares && keys.length > 1 && keys.map((key, at) => `${["solid", "dashed", "dotted"][at] ?? "other"}: ${key}`).join(", "),
+    series.some((one) => one.band) && BAND_NOTE,
     isThinned && "thinned out, with all peaks",
   ];
   return chart(title, series, {
@@ -122,8 +129,9 @@ export function metricsView(runs, { objective, compares } = {}) {
   const filter = choices.get("metrics", "").toLowerCase();
   const keys = all.filter((key) => key.toLowerCase().includes(filter));
   const isCurve = (key) => runs.some((run) => run.curves.get(key)?.values.length > 1);
-  const hasEpochs = runs.every((run) => [...run.curves.values()].every((curve) => curve.epochs.length > 0));
-  const settings = { ...chartSettings(hasEpochs), compares };
+  const curves = runs.flatMap((run) => all.flatMap((key) => run.curves.get(key) ?? []));
+  const settings = { ...chartSettings(curves), compares };
+  const hasSeeds = compares && distinct(runs.map(seedKey)).length < runs.length;
   const groups = grouped(keys.filter(isCurve), objective);
   const isFolded = (group) => filter === "" && !group.keys.includes(objective) && isTechnical(group.keys[0]);
   const [main, folded] = [groups.filter((group) => !isFolded(group)), groups.filter(isFolded)];
@@ -145,7 +153,7 @@ export function metricsView(runs, { objective, compares } = {}) {
   return [
     singles.length > 0 && tiles(singles.map(tile)),
     moreSingles,
-    (field || groups.length > 0) && h("div", { class: "tools" }, field, groups.length > 0 && chartControls(settings)),
+    (field || groups.length > 0) && h("div", { class: "tools" }, field, groups.length > 0 && [chartControls(settings), hasSeeds && seedsToggle()]),
     keys.length === 0 && empty("No metric has that in its name."),
     compares && keys.length > 0 && groups.length === 0 && empty("These metrics have single values, so there are no curves."),
     main.length > 0 && chartGrid("charts", main, runs, settings),
@@ -166,6 +174,6 @@ export function resourcesView(curves, usage = {}) {
   const groups = keys.map((key) => ({ title: key, keys: [key] }));
   return [
     card("Resources", grid("Resources", columns, keys.map(row))),
-    fold("resources", "Resources over time", () => chartGrid("resources", groups, [{ curves }], chartSettings(false))),
+    fold("resources", "Resources over time", () => chartGrid("resources", groups, [{ curves }], chartSettings([]))),
   ];
 }

@@ -4,8 +4,9 @@ import { choices, h } from "./dom.js";
 import { fileList } from "./files.js";
 import { count, number, percent, text } from "./format.js";
 import { badge, card, empty, facts, fold, heading, link, modelLink, quiet, sweepLink, tag, tiles, when } from "./parts.js";
+import { provenanceView, readProvenance } from "./provenance.js";
 import { MLFLOW, address, call, escaped, orNull, quoted, searchAll } from "./requests.js";
-import { pairs, readRun } from "./runs.js";
+import { pairs, readRun, valueKind } from "./runs.js";
 import { byInterest } from "./series.js";
 import { grid, table } from "./table.js";
 
@@ -53,29 +54,31 @@ async function readDetails(version) {
   const folder = version.source.startsWith("mlflow-artifacts:/") && version.source.slice("mlflow-artifacts:/".length);
   const loggedId = /(?:^models:|\/models)\/(m-\w+)/.exec(version.source)?.[1];
   const isOfTrial = folder && pairs(version.tags).has("bonfire.trial");
-  const [run, description, logged, files, drift] = await Promise.all([
+  const stored = (name) => orNull(call(`/api/2.0/mlflow-artifacts/artifacts/${folder.split("/").map(escaped).join("/")}/${name}`));
+  const [run, description, provenance, logged, files, drift] = await Promise.all([
     version.run_id && orNull(readRun(version.run_id)),
-    isOfTrial && orNull(call(`/api/2.0/mlflow-artifacts/artifacts/${folder.split("/").map(escaped).join("/")}/model.json`)),
+    isOfTrial && stored("model.json"),
+    isOfTrial && stored("provenance.json").then((found) => found ?? orNull(readProvenance(pairs(version.tags).get("bonfire.trial")))),
     loggedId && orNull(call(`${MLFLOW}/logged-models/${loggedId}`)),
     loggedId && orNull(call(`/v1/logged-models/${loggedId}/files`)),
     orNull(call(address(`/v1/monitoring/${escaped(version.name)}`, { version: version.version }))),
   ]);
-  return { version, run, description, logged: logged?.model, files, drift };
+  return { version, run, description, provenance, logged: logged?.model, files, drift };
 }
 
 /** The same facts as `bonfire model card`, or for other models those that MLflow's client has logged. */
-function modelCard({ version, run, description, logged, files }) {
+function modelCard({ version, run, description, provenance, logged, files }) {
   const spec = description?.spec;
   let metrics = new Map(Object.entries(description?.metrics ?? {}));
   if (metrics.size === 0) metrics = pairs(logged?.data.metrics, Number);
-  if (metrics.size === 0) metrics = run?.metrics ?? metrics;
+  if (metrics.size === 0 && run) metrics = new Map([...run.metrics].map(([key, value]) => [`${valueKind(run, key)} ${key}`, value]));
   const about = facts([
     ["Description", version.description || spec?.description],
     ["From", run ? link(run.href, run.name) : description?.trial],
     ["Task", spec?.task],
     ["Model", spec?.model?.kind ?? logged?.info.model_type ?? logged?.info.name],
     ["Predicts", spec?.data?.label && text(spec.data.label)],
-    ["Epochs", description?.epoch],
+    description?.epoch === 0 ? ["Steps", description.step] : ["Epochs", description?.epoch],
     ["Dataset", spec?.data?.dataset ?? (run ? [...new Set(run.datasets.map((input) => input.dataset.name))].join(", ") : "")],
     ["Source", version.source],
     ...[...pairs(version.tags)].filter(([key]) => !key.startsWith("bonfire.")).map(([key, value]) => [`Tag ${key}`, value]),
@@ -95,6 +98,7 @@ function modelCard({ version, run, description, logged, files }) {
       h("h3", { class: "section" }, "Results"),
       facts(byInterest([...metrics.keys()]).map((key) => [key, number(metrics.get(key))])),
     ],
+    provenance && [h("h3", { class: "section" }, "What made it"), provenanceView(provenance)],
     parameters?.size > 0 && fold("parameters", count(parameters.size, "parameter"), () => facts([...parameters])),
     inputs.length > 0 && fold("inputs", count(inputs.length, "input column"), () => table("Inputs", inputColumns, inputs)),
     files?.length > 0 && fold("files", count(files.length, "file"), () => fileList("files", files)),

@@ -10,6 +10,7 @@ import {
   badge,
   bar,
   card,
+  code,
   empty,
   experimentLink,
   firstOf,
@@ -24,7 +25,7 @@ import {
   when,
 } from "./parts.js";
 import { call, escaped, orNull } from "./requests.js";
-import { RUN_COLUMNS, readRuns } from "./runs.js";
+import { RUN_COLUMNS, commandColumns, readRuns, valueKind } from "./runs.js";
 import { byInterest } from "./series.js";
 import { grid, table } from "./table.js";
 
@@ -48,6 +49,7 @@ function sweepColumns(sweeps, curves) {
     { name: "Sweep", class: "name", get: (sweep) => sweep.sweep, show: (sweep) => sweepLink(sweep.sweep) },
     sweeps.some((sweep) => sweep.owner) && { name: "User", get: (sweep) => sweep.owner },
     { name: "State", get: stateOf, show: (sweep) => badge(stateOf(sweep)) },
+    ...commandColumns(sweeps),
     { name: "Trials", class: "number minor", get: finished, show: progress, descends: true },
     { name: "Objective", class: "minor", get: (sweep) => objectiveTitle(sweep.objective) },
     { name: "Best", get: (sweep) => sweep.best?.value, descends: true },
@@ -76,7 +78,8 @@ export function sweepsPage() {
 function sweepCard(sweep, curves) {
   const { best, objective } = sweep;
   const running = sweep.counts.running ?? 0;
-  const trial = (one) => h("li", { key: one.trial }, trialLink(one.trial), quiet(` on ${one.worker ?? "a client"}, epoch ${one.epochs}`));
+  const place = (one) => (one.steps === undefined ? `epoch ${one.epochs}` : `step ${one.steps}`);
+  const trial = (one) => h("li", { key: one.trial }, trialLink(one.trial), quiet(` on ${one.worker ?? "a client"}, ${place(one)}`));
   const value = best && [quiet(`Best ${objectiveTitle(objective)}`), h("b", {}, trialLink(best.trial, number(best.value)))];
   return h(
     "article",
@@ -90,6 +93,7 @@ function sweepCard(sweep, curves) {
       h("span", {}, `${progress(sweep)} trials`, running > 0 && `, ${running} running`),
       quiet(duration(sweep.seconds)),
     ),
+    sweep.command && code(sweep.command),
     sweep.reason && quiet(sweep.reason),
     running > 0 && h("ul", {}, sweep.running.slice(0, 3).map(trial)),
   );
@@ -173,10 +177,11 @@ function runsCard({ runs }, experiments, sweeps) {
       get: (run) => run.experiment,
       show: (run) => experimentLink(run.experiment, names.get(run.experiment) ?? run.experiment),
     },
-    { name: "Metric", get: keyOf },
+    { name: "Metric", get: (run) => keyOf(run) && `${valueKind(run, keyOf(run))} ${keyOf(run)}` },
     { name: "Value", get: (run) => run.metrics.get(keyOf(run)) },
     started,
     length,
+    ...commandColumns(runs, (run) => run.tags.get("bonfire.command")),
   ];
   const list =
     runs.length > 0

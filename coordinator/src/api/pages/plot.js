@@ -9,8 +9,8 @@ import { extent, nearest, padded } from "./series.js";
 const { uPlot } = window;
 /** A point this many pixels from the pointer can be clicked. */
 const NEAR = 12;
-/** Opacity of the lines of weak trials, and of training lines beside those of validation. */
-const [FAINT, PALE] = [0.28, 0.45];
+/** Opacity of the lines of weak trials, of training lines beside those of validation, and of bands. */
+const [FAINT, PALE, BAND] = [0.28, 0.45, 0.18];
 
 /** Distances between ticks. Those of uPlot end at 1e32, below the values of a loss that diverges. */
 const INCREMENTS = Array.from({ length: 340 }, (_, i) => [1, 2, 5].map((digit) => Number(`${digit}e${i - 32}`))).flat();
@@ -21,7 +21,7 @@ const isLine = (one) => !one.faint && !one.points;
 /** Values for the y axis to fit. Faint lines do not count, so that it fits the good trials, but no other line is cut off completely. */
 function fitted({ series, typical, goal, fitsEach, log }) {
   const strong = typical && series.some((one) => !one.faint) ? series.filter((one) => !one.faint) : series;
-  const lists = strong.map((one) => (log ? one.y.map(Math.log10) : one.y));
+  const lists = strong.map((one) => one.band?.flat() ?? one.y).map((values) => (log ? values.map(Math.log10) : values));
   if (fitsEach) return lists.flatMap((values) => extent(values, { typical, goal }) ?? []);
   const best = (values) => extent(values, { typical })?.[goal === "maximize" ? 1 : 0];
   return [...(extent(lists.flat(), { typical, goal }) ?? []), ...lists.map(best)];
@@ -85,7 +85,7 @@ export class Plot {
     const styles = lines.map((one) => [one.colour, one.dash, one.pale]);
     const layout = JSON.stringify([width, height, x, y, texts, log, logX, cssValue("--text"), styles]);
     const sum = (values) => values.reduce((total, value, i) => total + (Number.isFinite(value) ? value : 1) * (i + 1), 0);
-    const content = JSON.stringify([zoom, typical, series.map((one) => [one.colour, sum(one.x), sum(one.y)])]);
+    const content = JSON.stringify([zoom, typical, series.map((one) => [one.colour, sum(one.x), sum(one.y), sum(one.band?.flat() ?? [])])]);
     if (layout === this.layout && content === this.content) return;
     const tables = lines.map((one) => [one.x, one.y.map((value) => (this.isDrawable(value) ? value : null))]);
     const data = tables.length > 0 ? uPlot.join(tables) : [[]];
@@ -178,7 +178,14 @@ export class Plot {
   /** Shapes are the attributes of SVG paths. All faint lines are one shape, so that thousands can be drawn quickly. */
   faintShapes() {
     const d = this.chart.series.filter((one) => one.faint && !one.points).map((one) => this.path(one));
-    return [{ d: d.join(""), stroke: cssValue("--quiet"), "stroke-width": 1, opacity: FAINT }];
+    const bands = this.chart.series.filter((one) => one.band && !one.faint).map((one) => this.band(one));
+    return [{ d: d.join(""), stroke: cssValue("--quiet"), "stroke-width": 1, opacity: FAINT }, ...bands];
+  }
+
+  band({ x, band, colour }) {
+    const shown = [...x.keys()].filter((i) => band[i].every((value) => this.isDrawable(value)));
+    const edge = (side) => shown.map((i) => this.place(x[i], band[i][side]));
+    return { d: shown.length > 0 ? `M${[...edge(0), ...edge(1).reverse()].join("L")}z` : "", fill: cssValue(colour), opacity: BAND };
   }
 
   /** Dots for points that no line reaches, and crosses at the upper or lower edge for values that are not finite. */
@@ -214,7 +221,8 @@ export class Plot {
     ctx.setLineDash([]);
     for (const shape of shapes) {
       Object.assign(ctx, { strokeStyle: shape.stroke, lineWidth: shape["stroke-width"], globalAlpha: shape.opacity, lineCap: "round" });
-      ctx.stroke(new Path2D(shape.d));
+      if (shape.fill) Object.assign(ctx, { fillStyle: shape.fill }).fill(new Path2D(shape.d));
+      else ctx.stroke(new Path2D(shape.d));
     }
     ctx.restore();
   }

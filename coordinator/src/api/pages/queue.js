@@ -4,6 +4,7 @@ import { choices } from "./dom.js";
 import { distinct, duration } from "./format.js";
 import { card, empty, heading, select, sweepLink, tiles, trialLink, when } from "./parts.js";
 import { call } from "./requests.js";
+import { commandColumns } from "./runs.js";
 import { table } from "./table.js";
 
 /** No token can have these names. */
@@ -49,7 +50,7 @@ export function queuePage() {
     const names = distinct([EVERYBODY, ...[...queue.running, ...queue.waiting, ...queue.users].map(userOf).sort(), chosen]);
     const list = (title, columns, rows, none, sort) => {
       const shown = rows.filter((one) => chosen === EVERYBODY || userOf(one) === chosen);
-      return card(title, table(title, columns, shown, { none: empty(none), sort }));
+      return card(title, table(title, [...columns, ...commandColumns(shown)], shown, { none: empty(none), sort }));
     };
     return [
       heading("Queue", { actions: select("User", "user", names, chosen) }),

@@ -1,9 +1,11 @@
 // The page of a run, and the parts that trials have, too: logged models, datasets and related runs.
 
+import { maySubmit } from "./caller.js";
 import { act, h } from "./dom.js";
 import { fileCards, fileList } from "./files.js";
 import { count, distinct, duration, number } from "./format.js";
 import { metricsView, resourcesView } from "./metrics.js";
+import { notesCard } from "./notes.js";
 import { badge, card, experimentLink, facts, fold, heading, link, modelLink, quiet, tag, trialLink, when } from "./parts.js";
 import { MLFLOW, address, call, escaped, orNull, searchAll } from "./requests.js";
 import { RUN_COLUMNS, childrenFilter, curvesOf, keyColumn, pairs, readRun, readRuns, runSeconds, runState } from "./runs.js";
@@ -79,7 +81,7 @@ function modelView(model, { run, versions }) {
     facts([...values]),
     h("div", { role: "status" }, facts([["Registered as", registered.length > 0 && registered]])),
     model.files?.length > 0 && fold(model.source, count(model.files.length, "file"), () => fileList(model.source, model.files)),
-    h("form", { class: "filter", onsubmit }, field, h("button", {}, "Register")),
+    maySubmit() && h("form", { class: "filter", onsubmit }, field, h("button", {}, "Register")),
   );
 }
 
@@ -112,7 +114,7 @@ export function relatedCards(related) {
 export function childrenCard({ run, children }) {
   if (children.total === 0) return null;
   const keys = byInterest(distinct(children.runs.flatMap((child) => [...child.metrics.keys()]))).slice(0, 3);
-  const columns = [...Object.values(RUN_COLUMNS), ...keys.map((key) => keyColumn(`metrics.${key}`))];
+  const columns = [...Object.values(RUN_COLUMNS), ...keys.map((key) => keyColumn(`metrics.${key}`, children.runs))];
   const all = link(
     address(`/experiments/${run.experiment}`, { filter: childrenFilter(run) }),
     `Show all ${children.total} in the experiment`,
@@ -130,7 +132,6 @@ export function runPage(id) {
   }
   function view() {
     const { experiment, parent } = related;
-    const tags = [...run.tags].filter(([key]) => !["mlflow.runName", "mlflow.parentRunId", "mlflow.log-model.history"].includes(key));
     const about = facts([
       ["Started", when(run.started)],
       ["Duration", runSeconds(run) !== null && duration(runSeconds(run))],
@@ -144,7 +145,7 @@ export function runPage(id) {
       card("About", about),
       relatedCards(related),
       run.params.size > 0 && card("Parameters", facts([...run.params].map(([key, value]) => [key, value || quiet("empty")]))),
-      tags.length > 0 && card("Tags", facts(tags.map(([key, value]) => [key, value || quiet("empty")]))),
+      notesCard(run),
     ];
     const above = [
       link("/experiments", "Experiments"),

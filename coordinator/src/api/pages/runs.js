@@ -1,9 +1,10 @@
 // Runs as the pages use them: reading them, and their columns in tables. Trials are runs, too.
 
 import { choices, h, reload } from "./dom.js";
-import { duration, parameter } from "./format.js";
+import { distinct, duration, number, parameter } from "./format.js";
 import { readCurves } from "./metrics.js";
-import { badge, link, swatch, trialPath, when } from "./parts.js";
+import { badge, link, quiet, swatch, trialPath, when } from "./parts.js";
+import { withProvenance } from "./provenance.js";
 import { MLFLOW, address, call, escaped, orNull } from "./requests.js";
 import { colour, likelyGoal } from "./series.js";
 
@@ -29,6 +30,7 @@ function converted({ info, data, inputs, outputs, children }) {
     state: isDeleted ? "deleted" : tags.get("bonfire.state") || info.status.toLowerCase(),
     hasDiverged: [...metrics].some(([key, value]) => /loss/i.test(key) && !Number.isFinite(value)),
     user: info.user_id,
+    owner: tags.get("bonfire.owner"),
     started: info.start_time,
     ended: info.end_time,
     params: pairs(data.params),
@@ -58,7 +60,7 @@ export async function curvesOf(run, query = {}) {
   return ofTrial || readCurves({ run: run.id, ...query });
 }
 
-/** Returns a function that adds `curves` to runs. It only reads those of runs that have changed since its last call. */
+/** Returns a function that adds `curves` and `provenance` to runs. It only reads those of runs that have changed since its last call. */
 export function curveReader() {
   let known = new Map();
   return async (runs) => {
@@ -66,7 +68,9 @@ export function curveReader() {
       const version = JSON.stringify([run.state, run.ended, [...run.metrics]]);
       const old = known.get(run.id);
       const isCurrent = old?.version === version && run.state !== "running";
-      return { ...run, version, curves: isCurrent ? old.curves : await curvesOf(run, { points: 2000 }) };
+      if (isCurrent) return { ...old, ...run };
+      const [curves, described] = await Promise.all([curvesOf(run, { points: 2000 }), run.provenance ? run : withProvenance(run)]);
+      return { ...described, version, curves };
     };
     const found = await Promise.all(runs.map(read));
     known = new Map(found.map((run) => [run.id, run]));
@@ -139,10 +143,24 @@ export const RUN_COLUMNS = {
   },
 };
 
+/** Which value of a metric a run has: "last", or for the objective of a trial also "best" or "mean". */
+export function valueKind(run, key) {
+  const [, kind, metric] = /^(\w+) (.*)$/s.exec(run.tags.get("bonfire.objective") ?? "") ?? [];
+  return metric === key ? kind : "last";
+}
+
+/** The column with the commands of jobs, if there are any. */
+export const commandColumns = (rows, get = (row) => row.command) =>
+  rows.some(get) ? [{ id: "tags.bonfire.command", name: "Command", class: "minor", get }] : [];
+
 /** The column with an ID such as metrics.loss, params.lr or tags.team. The first click on a metric puts the best run on top. */
-export function keyColumn(id) {
+export function keyColumn(id, runs = []) {
   const [, kind, key] = /^(metrics|params|tags)\.(.+)$/s.exec(id) ?? [];
   if (!kind) return null;
   const get = (run) => (kind === "params" ? parameter(run.params.get(key)) : run[kind].get(key));
-  return { id, name: key, class: kind, get, descends: kind === "metrics" && likelyGoal(key) !== "minimize" };
+  const column = { id, name: key, class: kind, get };
+  if (kind !== "metrics") return column;
+  const kinds = distinct(runs.filter((run) => run.metrics.has(key)).map((run) => valueKind(run, key)));
+  const show = (run) => run.metrics.has(key) && [quiet(`${valueKind(run, key)} `), number(get(run))];
+  return { ...column, descends: likelyGoal(key) !== "minimize", ...(kinds.length > 1 ? { show } : { name: [...kinds, key].join(" ") }) };
 }

@@ -1,5 +1,6 @@
 // The page of a sweep: its best trial, curves, the effect of the parameters, and all trials.
 
+import { isCaller, mayChange } from "./caller.js";
 import { chart } from "./chart.js";
 import { act, choices, h } from "./dom.js";
 import { byName, distinct, duration, number, objectiveTitle, percent, text } from "./format.js";
@@ -9,6 +10,7 @@ import { isWide, parallel } from "./parallel.js";
 import { badge, bar, button, card, empty, facts, heading, link, select, stateOf, swatch, tiles, trialLink, trialPath, when } from "./parts.js";
 import { Refused, call, escaped } from "./requests.js";
 import { chosenIds, compareButton, runId, tickColumn } from "./runs.js";
+import { BAND_NOTE, averagesSeeds, isSeed, meanLines, seedsToggle, withoutSeed } from "./seeds.js";
 import { COLOURS, byInterest, colour, extent, isSystem, likelyGoal, stem } from "./series.js";
 import { grid, table } from "./table.js";
 
@@ -53,24 +55,30 @@ function bestChart({ objective, trials }, settings) {
 function curvesChart(sweep, curves, coloured, settings) {
   const field = { step: "steps", epoch: "epochs", time: "seconds" }[settings.by];
   const ranks = [...coloured.keys()];
-  const series = curves.trials.map((trial) => ({
+  // A fork also differs in the checkpoint with which it began.
+  const seedKeys = new Map(sweep.trials.map((trial) => [trial.number, withoutSeed(Object.entries(trial.parameters)) + trial.parent]));
+  const lines = curves.trials.map((trial) => ({
     ...line(trial[field], trial.values, settings.smoothing),
     name: `trial ${trial.number}`,
     href: trialPath(`${sweep.sweep}/${trial.number}`),
     colour: coloured.get(trial.number) ?? "--quiet",
     faint: !coloured.has(trial.number),
     rank: ranks.indexOf(trial.number),
+    seedKey: seedKeys.get(trial.number) ?? trial.number,
   }));
+  lines.sort((a, b) => a.faint - b.faint || a.rank - b.rank);
+  const series = averagesSeeds() ? meanLines(lines) : lines;
+  const notes = [series.some((one) => one.band) && BAND_NOTE, curves.thinned && "Curves are thinned out; the page of a trial has more points."];
   return chart(
     "Curves",
-    series.sort((a, b) => a.rank - b.rank),
+    series,
     {
       ...settings,
       x: settings.by === "time" ? convertTime(series) : settings.by,
       y: curves.key,
       goal: curves.key === sweep.objective.metric ? sweep.objective.goal : likelyGoal(curves.key),
       height: 280,
-      note: curves.thinned && "Curves are thinned out; the page of a trial has more points.",
+      note: notes.filter(Boolean).join(". "),
     },
   );
 }
@@ -117,16 +125,18 @@ function importanceCard({ parameters, refusal }) {
   return card("Importance of parameters", refusal ? empty(refusal) : grid("Importance", columns, parameters));
 }
 
-function trialsCard(sweep, names, coloured) {
+function trialsCard(sweep, names, coloured, valueName) {
   const { metric, goal } = sweep.objective;
+  const begun = sweep.trials.filter((trial) => trial.epochs > 0 || trial.steps !== undefined);
+  const countsSteps = begun.length > 0 && begun.every((trial) => trial.steps !== undefined);
   const name = (trial) =>
     h("span", { class: "nested" }, coloured.has(trial.number) && swatch(coloured.get(trial.number)), trialLink(trial.trial, trial.number));
   const columns = [
     tickColumn(),
     { name: "Trial", class: "name", get: (trial) => trial.number, show: name },
     { name: "State", get: (trial) => trial.state, show: (trial) => badge(trial.state) },
-    { id: "value", name: metric || "Value", get: (trial) => trial.value, descends: goal === "maximize" },
-    { name: "Epochs", get: (trial) => trial.epochs, descends: true },
+    { id: "value", name: metric ? valueName : "Value", get: (trial) => trial.value, descends: goal === "maximize" },
+    { name: countsSteps ? "Steps" : "Epochs", get: (trial) => (countsSteps ? trial.steps : trial.epochs), descends: true },
     ...names.map((one) => ({ id: `params.${one}`, name: one, class: "params", get: (trial) => trial.parameters[one] })),
     { name: "Worker", get: (trial) => trial.worker },
     { name: "Reason", get: (trial) => trial.reason },
@@ -144,15 +154,15 @@ function trialsCard(sweep, names, coloured) {
   );
 }
 
-function buttons(sweep) {
+function buttons(sweep, { personal }) {
+  if (!mayChange(sweep.owner)) return null;
+  const mayResume = sweep.state === "paused" || (sweep.state === "failed" && (!personal || isCaller(sweep.owner)));
   const control = (action) => () => {
     if (action === "cancel" && !confirm(`Cancel ${sweep.sweep}? Its trials end; their results stay.`)) return;
     act(() => call(`/v1/sweeps/${escaped(sweep.sweep)}/${action}`, {}));
   };
   return [
-    sweep.state === "running"
-      ? button("Pause", control("pause"))
-      : ["paused", "failed"].includes(sweep.state) && button("Resume", control("resume")),
+    sweep.state === "running" ? button("Pause", control("pause")) : mayResume && button("Resume", control("resume")),
     ["running", "paused"].includes(sweep.state) && button("Cancel", control("cancel")),
   ];
 }
@@ -220,20 +230,21 @@ export function sweepPage(name) {
       ...(importance?.parameters ?? []).map((one) => one.parameter).filter((one) => searched.includes(one)),
       ...searched,
     ]);
-    const [settings, coloured, done] = [chartSettings(true), colours(sweep), sweep.trials.filter(hasValue)];
+    const [settings, coloured, done] = [chartSettings(curves?.trials ?? []), colours(sweep), sweep.trials.filter(hasValue)];
     const keys = curves && byInterest(distinct([curves.key, ...curves.keys.filter((key) => !isSystem(key))]), sweep.objective.metric);
+    const hasSeeds = searched.some(isSeed) || sweep.trials.some((trial) => trial.repeats);
     const isSearch = names.length > 0 && done.length > 0;
     const reason = sweep.reason && h("span", { class: sweep.state === "failed" ? "bad" : "quiet" }, sweep.reason);
     return [
-      heading(sweep.sweep, { above: [link("/sweeps", "Sweeps")], beside: [badge(stateOf(sweep)), reason], actions: buttons(sweep) }),
+      heading(sweep.sweep, { above: [link("/sweeps", "Sweeps")], beside: [badge(stateOf(sweep)), reason], actions: buttons(sweep, row) }),
       summaryTiles(sweep, row),
       sampleNote(sweep, row),
       curves?.keys.length > 0 && [
-        h("div", { class: "tools" }, select("Metric", "metric", keys, curves.key), chartControls(settings)),
+        h("div", { class: "tools" }, select("Metric", "metric", keys, curves.key), chartControls(settings), hasSeeds && seedsToggle()),
         h("div", { class: "pair" }, curvesChart(sweep, curves, coloured, settings), isSearch && bestChart(sweep, settings)),
       ],
       sweep.objectives?.length > 1 && paretoChart(sweep),
-      trialsCard(sweep, names, coloured),
+      trialsCard(sweep, names, coloured, `${row.averages ? "mean" : (sweep.objective.value ?? "best")} ${sweep.objective.metric}`),
       isSearch && importance && h("div", { class: "pair" }, parameterChart(sweep, names, settings), importanceCard(importance)),
       isSearch && parallel("Parallel coordinates", sweep.objective.metric, names, done, (trial) => coloured.get(trial.number)),
       aboutCard(sweep),

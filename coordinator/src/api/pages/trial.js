@@ -1,15 +1,19 @@
 // The page of a trial: metrics, parameters, log, files, checkpoints, attempts, and how to repeat it.
 
-import { choices, h } from "./dom.js";
+import { maySubmit } from "./caller.js";
+import { act, choices, h } from "./dom.js";
 import { fileCards } from "./files.js";
 import { bytes, number, text } from "./format.js";
 import { metricsView, readCurves, resourcesView } from "./metrics.js";
+import { notesCard } from "./notes.js";
 import {
   badge,
+  button,
   card,
   code,
   experimentLink,
   facts,
+  firstOf,
   fold,
   heading,
   link,
@@ -18,18 +22,23 @@ import {
   sweepLink,
   tiles,
   trialLink,
+  trialPath,
   when,
 } from "./parts.js";
+import { provenanceView, readProvenance } from "./provenance.js";
 import { call, escaped, orNull } from "./requests.js";
 import { childrenCard, compareLink, readRelated, relatedCards } from "./run.js";
 import { readRun, runId } from "./runs.js";
+import { isSystem } from "./series.js";
 import { table } from "./table.js";
 
 /** The page opens with so many lines from the end of each attempt. */
 const LINES_SHOWN = 50_000;
+const FILES_SHOWN = 30;
 
 const CHECKPOINT_COLUMNS = [
   { name: "Checkpoint", get: (one) => one.checkpoint },
+  { name: "Step", get: (one) => one.step },
   { name: "Epoch", get: (one) => one.epoch },
   { name: "Value", get: (one) => one.value },
   { name: "Size", class: "number", get: (one) => one.bytes, show: (one) => bytes(one.bytes) },
@@ -60,35 +69,68 @@ function logCard(lines) {
   return card("Log", h("pre", { tabindex: 0, role: "region", "aria-label": "Log", draw }), searchField("Search the log", "search"));
 }
 
-function commandsCard(trial) {
-  const spec = JSON.stringify(trial.spec, null, 2);
-  const name = `${trial.trial.replace("/", "-")}.yaml`;
-  const file = h("a", { download: name, href: `data:application/yaml,${escaped(spec)}` }, name);
+function repeatButton({ trial, source, no_repeat: obstacle }) {
+  const repeat = async () => {
+    if (!confirm(`Run ${trial} again, under your name?\n${source.command ?? ""}`)) return;
+    const { sweep } = await call(`/v1${trialPath(trial)}/repeat`, {});
+    location.href = `/sweeps/${escaped(sweep)}`;
+  };
+  return maySubmit() && !obstacle && button("Repeat", () => act(repeat));
+}
+
+function commandsCard(trial, { no_repeat: obstacle }) {
+  const lacksServer = trial.spec?.command && !(trial.spec.serve?.command?.length > 0);
+  const register = code(`bonfire model register ${trial.trial} NAME${lacksServer ? " --spec SPEC" : ""}`);
+  const repeat = ["To run this trial again with its stored files, data, parameters and seed: ", code(`bonfire trial repeat ${trial.trial}`)];
   return card("Repeat or register", [
-    h("p", {}, "To repeat this trial, save ", file, " and run ", code(`bonfire run ${name}`), "."),
+    h("p", {}, obstacle ? `${obstacle}.` : repeat),
+    !obstacle && ["pruned", "cancelled"].includes(trial.state) && h("p", {}, "This trial was stopped early, but a repeat trains to the end."),
     trial.checkpoints.length > 0 &&
-      h("p", {}, "To register its best checkpoint, run ", code(`bonfire model register ${trial.trial} NAME`), "."),
-    fold("spec", "Spec with all defaults", () => h("pre", { tabindex: 0 }, spec)),
+      !trial.env_hidden &&
+      h("p", {}, "To register its best checkpoint, ", lacksServer && "add serve.command to its spec, and ", "run ", register),
   ]);
+}
+
+/** Returns a function that shows the stored files of a trial. The coordinator must unpack them, so they are listed only on demand. */
+function storedFiles() {
+  let files;
+  return (trial) => {
+    const name = `${trial.trial.replace("/", "-")}.tar.zst`;
+    const ontoggle = (event) => event.target.open && !files && act(async () => (files = await call(`/v1${trialPath(trial.trial)}/files`)));
+    const [shown, more] = firstOf("stored", files ?? [], FILES_SHOWN);
+    const download = h("a", { href: `/show/${trial.files}/${escaped(name)}`, download: name }, "Download all");
+    const list = facts(shown.map((file) => [file.name, bytes(file.bytes)]));
+    return h("details", { ontoggle }, h("summary", {}, "Stored files"), list, more, h("p", {}, download));
+  };
+}
+
+/** How far a trial has come. For a program without an objective, only the curves tell. */
+function lengthTile(trial, curves) {
+  const own = [...curves].filter(([key]) => !isSystem(key));
+  const last = (field) => Math.floor(Math.max(0, ...own.map(([, curve]) => curve[field].at(-1) ?? 0)));
+  const epochs = trial.steps === undefined && (trial.epochs || last("epochs"));
+  return epochs ? ["Epochs", epochs] : ["Steps", trial.steps || last("steps") || null];
 }
 
 export function trialPage(sweepName, wanted) {
   const path = `/v1/trials/${escaped(sweepName)}/${escaped(wanted)}`;
-  let trial, sweep, why, curves, usage, related;
-  let [lines, couldChange] = [[], false];
+  let trial, sweep, why, curves, usage, provenance, related;
+  const filesView = storedFiles();
+  let [lines, wasOpen] = [[], false];
   const lastLines = new Map(); // by the attempt
-  const mayChange = () => ["pending", "running", "paused"].includes(trial?.state);
+  const isOpen = () => ["pending", "running", "paused"].includes(trial?.state);
 
   async function load() {
     // After the end, there is one more quick update, since the last lines of the log may arrive a little later.
-    couldChange = mayChange();
+    wasOpen = isOpen();
     trial = await call(path);
     const summary = call(`/v1/sweeps/${escaped(trial.trial.split("/")[0])}/summary`);
-    [sweep, why, curves, usage] = await Promise.all([
+    [sweep, why, curves, usage, provenance] = await Promise.all([
       summary,
       call(`${path}/why`),
       readCurves({ trial: trial.trial }),
       call(`${path}/system`),
+      readProvenance(trial.trial),
     ]);
   }
 
@@ -106,44 +148,54 @@ export function trialPage(sweepName, wanted) {
     const dataset = trial.dataset && trial.spec?.data?.dataset?.split("@")[0];
     const versions = related?.versions.map((version) => h("div", {}, modelLink(version.name, version.version)));
     const about = facts([
-      ["Now", mayChange() && why.reasons.join("; ")],
+      ["Now", isOpen() && why.reasons.join("; ")],
       ["Reason", trial.reason],
-      ["Slow member", !mayChange() && why.slow_member],
+      ["Slow member", !isOpen() && why.slow_member],
       ["Started", when(trial.attempt_history[0]?.started)],
       ["Worker", trial.worker],
       ["Experiment", related && experimentLink(related.run.experiment, related.experiment.name)],
       ["Dataset", dataset && link(`/datasets/${escaped(`${dataset}@${trial.dataset}`)}`, dataset)],
       ["Forked from", trial.parent && trialLink(trial.parent.split("@")[0], trial.parent)],
+      ["Repeats", sweep.tags.repeat_of && trialLink(sweep.tags.repeat_of)],
       ["Registered as", versions?.length > 0 && versions],
       ["Exact", !trial.exact && "no: the hardware, the version or the virtual shards changed after it began"],
     ]);
     const searched = Object.entries(trial.parameters).map(([name, value]) => [name, text(value)]);
     const parameters = [...new Map([...(related?.run.params ?? []), ...searched])];
+    const kind = sweep.averages ? "Mean" : ({ last: "Last", mean: "Mean" }[sweep.objective.value] ?? "Best");
+    const hasEpochs = trial.steps === undefined;
+    const checkpointColumns = CHECKPOINT_COLUMNS.filter(({ name }) => name !== (hasEpochs ? "Step" : "Epoch"));
     const main = [
       tiles([
-        [`Best ${metric || "value"}`, number(trial.value), sweep.best?.trial === trial.trial && "best of the sweep"],
-        ["Epochs", trial.epochs],
+        [`${kind} ${metric || "value"}`, number(trial.value), sweep.best?.trial === trial.trial && "best of the sweep"],
+        lengthTile(trial, curves),
       ]),
       metricsView([{ curves }], { objective: metric }),
       related && childrenCard(related),
       logCard(lines),
       trial.artifacts.length > 0 && fileCards(trial.artifacts),
       resourcesView(curves, usage),
-      trial.checkpoints.length > 0 && card("Checkpoints", table("Checkpoints", CHECKPOINT_COLUMNS, trial.checkpoints)),
+      trial.checkpoints.length > 0 && card("Checkpoints", table("Checkpoints", checkpointColumns, trial.checkpoints)),
       trial.attempt_history.length > 0 && card("Attempts", table("Attempts", ATTEMPT_COLUMNS, trial.attempt_history)),
     ];
     const side = [
       card("About", about),
       related && relatedCards(related),
       parameters.length > 0 && card("Parameters", facts(parameters)),
-      commandsCard(trial),
+      card("What made it", [
+        provenanceView(provenance),
+        trial.files && !provenance.no_files && filesView(trial),
+        fold("spec", "Spec with all defaults", () => h("pre", { tabindex: 0 }, JSON.stringify(trial.spec, null, 2))),
+      ]),
+      related && notesCard(related.run),
+      maySubmit() && commandsCard(trial, provenance),
     ];
     const above = [link("/sweeps", "Sweeps"), sweepLink(sweep.sweep)];
     return [
-      heading(trial.trial, { above, beside: badge(trial.state), actions: compareLink(runId(trial.trial)) }),
+      heading(trial.trial, { above, beside: badge(trial.state), actions: [repeatButton(provenance), compareLink(runId(trial.trial))] }),
       h("div", { class: "with-side" }, h("div", { class: "stack" }, main), h("div", { class: "stack" }, side)),
     ];
   }
 
-  return { title: () => trial.trial, load, loadMore, view, isLive: () => mayChange() || couldChange };
+  return { title: () => trial.trial, load, loadMore, view, isLive: () => isOpen() || wasOpen };
 }

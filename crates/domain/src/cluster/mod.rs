@@ -33,6 +33,7 @@ mod named;
 mod outputs;
 mod outranked;
 mod owners;
+mod packages;
 mod places;
 mod population;
 mod postponed;
@@ -74,6 +75,7 @@ pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, list_names, not_kept_note}
 pub use library::Library;
 pub use outputs::StoredSet;
 pub use outranked::DROPPED;
+pub use packages::PACKAGES_MAX;
 pub use population::Move;
 pub use postponed::POSTPONED_MAX;
 pub(crate) use postponed::Turn;

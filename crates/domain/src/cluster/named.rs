@@ -24,6 +24,9 @@ pub(crate) struct SweepFields {
     pub outputs: Outputs,
     /// When a retry has replaced the command, with the arguments and their groups until then.
     pub earlier_commands: Vec<(crate::WallMs, Vec<String>, Vec<std::ops::Range<usize>>)>,
+    /// When a retry has last replaced any part of the program. The earlier files are not kept.
+    pub program_replaced: Option<crate::WallMs>,
+    pub packages: super::packages::Packages,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

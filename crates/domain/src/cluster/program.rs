@@ -56,6 +56,19 @@ impl Cluster {
 }
 
 impl Sweep {
+    pub fn has_replaced_program(&self) -> bool {
+        self.named.program_replaced.is_some()
+    }
+
+    /// Whether a retry has replaced the program since the last start of a trial.
+    pub(crate) fn has_replaced_program_of(&self, trial: &Trial) -> bool {
+        trial
+            .history
+            .last()
+            .zip(self.named.program_replaced)
+            .is_some_and(|(last, replaced)| last.started < replaced)
+    }
+
     /// Why the sweep should give up after this trial has ended, if its objective seems to be misspelt. Older trials may still report it.
     pub(super) fn misspelt_objective(&self, number: u32) -> Option<String> {
         let detail = lacks_objective(self.live_trial(number)?)?;

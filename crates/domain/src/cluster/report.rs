@@ -105,6 +105,10 @@ impl Cluster {
                 self.add_warning(id, topic, text);
                 vec![]
             }
+            WorkerEvent::Imported { id, packages } => {
+                self.set_packages(id, packages);
+                vec![]
+            }
             WorkerEvent::CountsEpochs { id, from_zero } => {
                 self.set_first_epoch(id, from_zero);
                 vec![]

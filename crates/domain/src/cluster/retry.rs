@@ -42,6 +42,9 @@ impl Cluster {
         if let Some(old) = command(&sweep.spec).filter(|old| Some(old) != command(&spec).as_ref()) {
             sweep.named.earlier_commands.push((at, old.0, old.1));
         }
+        if sweep.spec.program != spec.program {
+            sweep.named.program_replaced = Some(at);
+        }
         sweep.set_spec(spec);
         if corrected.is_some() {
             let is_retried = |number| failed.iter().any(|trial| trial.number == number);

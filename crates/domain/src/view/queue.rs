@@ -34,6 +34,9 @@ pub struct RunningEntry {
     pub priority: i16,
     /// Since the start of the attempt.
     pub seconds: f64,
+    /// The command of a program without a search.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,6 +52,9 @@ pub struct WaitingEntry {
     pub reason: String,
     /// The GPUs that are kept for it, such as `second cuda:1`.
     pub kept: Vec<String>,
+    /// The command of a program without a search.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -133,6 +139,7 @@ fn running(cluster: &Cluster, worker: &WorkerState, wall: WallMs) -> Vec<Running
             gpus: gpus(sweep, 1),
             priority: sweep.spec.resources.priority,
             seconds: ms as f64 / 1e3,
+            command: super::job_command(&sweep.spec),
         }
     });
     entries.collect()
@@ -170,6 +177,7 @@ fn waiting(
             gpus: gpus(sweep, sweep.spec.resources.min_workers()),
             priority: sweep.spec.resources.priority,
             submitted: time_text(sweep.started),
+            command: super::job_command(&sweep.spec),
             reason: reason.trim_start_matches("waits: ").to_owned(),
             kept: Vec::from_iter(kept.remove(&sweep.id).unwrap_or_default()),
         });

@@ -17,6 +17,9 @@ pub struct TrialRow {
     pub attempts: u32,
     pub value: Option<f64>,
     pub epochs: u64,
+    /// Set for a program that counts steps instead of epochs. With `unit: step`, `epochs` has the same number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steps: Option<u64>,
     pub parameters: BTreeMap<String, serde_json::Value>,
     pub worker: Option<String>,
     pub reason: Option<String>,
@@ -56,6 +59,12 @@ pub struct TrialRow {
 }
 
 impl TrialRow {
+    /// How far the trial has come, and in which unit: `step` or `epoch`.
+    pub fn length(&self) -> (u64, &'static str) {
+        self.steps
+            .map_or((self.epochs, "epoch"), |steps| (steps, "step"))
+    }
+
     /// Compares two trials. Those that meet the requirements, or may do so, come first and are ordered by value. The others follow, ordered
     /// by violation (Deb et al. 2002). With several objectives, the Pareto front comes first. Trials without a value come last. Of equal
     /// ones, the lower number comes first.
@@ -112,6 +121,7 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
         attempts: trial.attempt.0,
         value: sweep.value_of(trial),
         epochs: epochs(sweep, trial),
+        steps: steps(sweep, trial),
         parameters: parameters_json(&trial.parameters),
         worker: worker.filter(|name| !name.is_empty()),
         reason: trial.why().or_else(|| sweep.why_preempted(trial)),
@@ -131,6 +141,15 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
         not_kept: not_kept(sweep, trial),
         checkpoints_dropped: sweep.has_dropped_checkpoints(trial.number),
     }
+}
+
+fn steps(sweep: &Sweep, trial: &Trial) -> Option<u64> {
+    if sweep.spec.program.as_ref()?.by_steps {
+        return Some(epochs(sweep, trial));
+    }
+    let last = trial.observations.iter().map(|one| one.step).max();
+    last.or(trial.checkpoints.last().map(|one| one.step))
+        .filter(|step| *step > 0 && epochs(sweep, trial) == 0)
 }
 
 fn not_kept(sweep: &Sweep, trial: &Trial) -> Vec<String> {

@@ -17,6 +17,12 @@ pub(super) struct Table {
     pub order: &'static str,
 }
 
+/// Not an attribute in MLflow. All texts of a run, in which the pages look for plain words.
+const RUN_TEXT: &str = "concat_ws(' ', e.name, e.user, e.status, \
+    (SELECT group_concat(key || '=' || value, ' ') FROM parameters WHERE owner = e.number), \
+    (SELECT group_concat(iif(key GLOB 'mlflow.*' OR key GLOB 'bonfire.*', '', key || '=') || value, ' ') FROM run_tags \
+     WHERE owner = e.number AND key NOT IN ('bonfire.objective', 'mlflow.log-model.history')))";
+
 pub(super) const RUNS: Table = Table {
     name: "runs",
     id: "e.number",
@@ -36,6 +42,7 @@ pub(super) const RUNS: Table = Table {
         ("end_time", "e.ended", true),
         // Not an attribute in MLflow. In milliseconds; a run without an end has none.
         ("duration", "e.ended - e.started", true),
+        ("text", RUN_TEXT, false),
     ],
     key_value_tables: &[
         (Entity::Metric, "metrics"),

@@ -170,7 +170,7 @@ impl TrainedModel {
                 "{} was saved by a program, and its spec does not say how to serve it",
                 self.name
             ))
-            .hint("add serve: { command: [...] } to the spec; docs/reference/serving.md has an example")),
+            .hint("add serve: { command: [...] } to the spec, and run bonfire model register TRIAL NAME --spec SPEC; docs/reference/serving.md has an example")),
         }
     }
 

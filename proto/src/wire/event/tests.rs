@@ -77,6 +77,8 @@ fn events_round_trip() {
     check_round_trip(WorkerEvent::Warned { id, topic, text });
     let from_zero = false;
     check_round_trip(WorkerEvent::CountsEpochs { id, from_zero });
+    let packages = vec!["numpy==2.1.0".to_owned()];
+    check_round_trip(WorkerEvent::Imported { id, packages });
     check_round_trip(WorkerEvent::ImageResolved { id: ID, digest });
     let failures = [
         Failure::Unusable,

@@ -125,6 +125,9 @@ impl SlotSupervisors {
                 let event = WorkerEvent::CountsEpochs { id, from_zero };
                 return vec![event_input(slot, event)];
             }
+            (ExecutorMessage::Imported(packages), Some(id)) => {
+                return vec![event_input(slot, WorkerEvent::Imported { id, packages })];
+            }
             (ExecutorMessage::Pace(pace), Some(id)) => self.report_pace(slot, id, pace),
             (ExecutorMessage::Points(points), Some(id)) => {
                 if let Some((attempt, last)) = self.attempt(slot, id).zip(points.last()) {

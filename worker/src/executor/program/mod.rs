@@ -242,6 +242,7 @@ impl<'a> Run<'a> {
             });
         }
         self.check_lines();
+        self.report_packages(has_ended);
         if has_ended {
             self.evaluations.finish();
             if self.problems > LOGGED_PROBLEMS_MAX {

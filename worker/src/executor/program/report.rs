@@ -12,6 +12,7 @@ pub mod metrics;
 pub mod objective;
 pub mod objective_values;
 pub mod own_epochs;
+pub mod packages;
 pub mod position;
 pub mod printed;
 pub mod reported;

@@ -34,6 +34,9 @@ pub struct Checks {
     topics: BTreeSet<String>,
     /// Whether a scheduler compares trials by their epochs.
     has_scheduler: bool,
+    /// Number of values of the objective that have a step, and have come before any epoch.
+    values_by_step: u64,
+    packages: super::packages::Packages,
     from_zero: bool,
     /// Set if the program continues from a checkpoint.
     anew: Option<Anew>,
@@ -122,6 +125,9 @@ impl Run<'_> {
         }
         if has_value {
             self.checks.values += 1;
+            self.checks.values_by_step += u64::from(
+                line.step.is_some() && line.epoch.is_none() && self.position.epoch == 0.0,
+            );
             self.checks.is_epoch_counted = line.is_epoch_counted;
             if self.checks.values == 1 {
                 self.checks.is_first_trained = line.step > Some(0);
@@ -156,6 +162,7 @@ impl Run<'_> {
             self.check_settings();
         }
         self.check_epochs();
+        self.check_unit();
         let objective = &self.trial.spec.objective.metric;
         let is_printed = self.program.metrics.contains_key(objective);
         if is_printed && self.checks.values == 1 && self.checkpoints >= SAVES_MIN {
@@ -178,6 +185,18 @@ impl Run<'_> {
         {
             let text = format!("the program has reported no metrics: {advice}");
             self.warn("no-metrics", &text);
+        }
+    }
+
+    pub fn report_packages(&mut self, has_ended: bool) {
+        if self.trial.is_reporter()
+            && let Some(packages) = self
+                .checks
+                .packages
+                .read(&self.started.folder.metrics, has_ended)
+        {
+            self.trial.outbox.send(&ExecutorMessage::Imported(packages));
+            self.trial.outbox.flush();
         }
     }
 
@@ -266,6 +285,21 @@ impl Run<'_> {
         ));
         if let Some(text) = text {
             self.warn("learning-rate", &text);
+        }
+    }
+
+    /// Only the end shows that no epoch follows. A final result without a step counts as epoch 1.
+    fn check_unit(&mut self) {
+        if self.checks.has_scheduler
+            && !self.program.by_steps
+            && self.checks.values_by_step >= 2
+            && self.position.epoch <= 1.0
+        {
+            let text = format!(
+                "the scheduler counts epochs, but {} is only reported by step, so no trial can be stopped early: set unit: step in search.scheduler, with its limits in steps, or report the epoch too",
+                self.trial.spec.objective.metric
+            );
+            self.warn("steps-without-epochs", &text);
         }
     }
 

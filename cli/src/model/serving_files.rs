@@ -1,0 +1,93 @@
+//! `model register --spec`: gives the checkpoint of a program the files that serve it.
+
+use std::path::Path;
+
+use bonfire_client::sweep::program;
+use bonfire_client::{Client, Error};
+use bonfire_domain::spec::Problem;
+use bonfire_serving::model::TrainedModel;
+use serde_json::json;
+
+use crate::args::SpecArgs;
+use crate::output::notices;
+use crate::sweep::spec;
+
+/// # Errors
+/// The model is a built-in one, or the spec cannot serve it.
+pub async fn take_from(
+    client: &Client,
+    path: &Path,
+    trained: &mut TrainedModel,
+) -> Result<(), Error> {
+    let description = &trained.description;
+    let trial = description.trial.clone();
+    if !trained.is_program() {
+        return Err(
+            Error::invalid(format!("{trial} was not saved by a program")).hint("leave out --spec"),
+        );
+    }
+    let mut file = spec::read(&SpecArgs {
+        spec: path.to_owned(),
+        overrides: Vec::new(),
+    })?;
+    let written = file.spec.resolved();
+    let problem = |key, text: &str| Err(file.problems(vec![Problem::at_path(key, text)]));
+    if file
+        .spec
+        .program
+        .iter()
+        .all(|program| program.serve.is_empty())
+    {
+        return problem("serve.command", "is missing: add serve: { command: [...] }");
+    }
+    if file
+        .spec
+        .program
+        .iter()
+        .any(|program| program.here.is_some())
+    {
+        return problem(
+            "workdir",
+            "a registered model needs stored files: remove workdir: here",
+        );
+    }
+    // The version keeps these settings of the training. `env` also decides who may read its files.
+    if let Some(key) = ["env", "secrets", "image"]
+        .into_iter()
+        .find(|key| written[*key] != description.spec[*key])
+    {
+        return problem(
+            key,
+            &format!("must be as in the training: see spec in bonfire trial show {trial} -o json"),
+        );
+    }
+    spec::warn(&file);
+    if let Some(program) = &mut file.spec.program {
+        (program.env_names, program.image) = (Vec::new(), None);
+    }
+    let archive = program::upload(client, &file)
+        .await?
+        .and_then(|program| program.archive);
+    trained.files = match archive {
+        Some(blob) => Some(client.fleet.blobs().get(blob.digest, blob.bytes).await?),
+        None => None,
+    };
+    if let Some(spec) = trained.description.spec.as_object_mut() {
+        spec.shift_remove("setup");
+        spec.extend(
+            ["serve", "setup"]
+                .into_iter()
+                .filter_map(|key| Some((key.to_owned(), written.get(key)?.clone()))),
+        );
+    }
+    // The folder of a version is named by its description, so other files must change the description.
+    trained.description.unknown.insert(
+        "serving_files".to_owned(),
+        json!(archive.map(|blob| blob.digest.short())),
+    );
+    notices(&[format!(
+        "the version has the checkpoint of {trial}, and the files of {} as they are now",
+        path.display()
+    )]);
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! `trial show`.
+
+use bonfire_client::{documents, text};
+use bonfire_domain::cluster::DROPPED;
+use bonfire_domain::view::{Provenance, TrialDocument};
+use serde::Serialize;
+
+use super::{artifact, provenance};
+use crate::args::Global;
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::Outcome;
+use crate::output::print_result;
+use crate::output::table::{self, Left, Right};
+use crate::output::usage::{self, SystemUsage};
+
+/// Maximum number of metrics in the text.
+const RESULTS_MAX: usize = 20;
+/// Maximum number of artifacts in `trial show`.
+const ARTIFACTS_MAX: usize = 20;
+
+/// `trial show ID -o json`.
+#[derive(Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    document: TrialDocument,
+    #[serde(skip_serializing_if = "SystemUsage::is_empty")]
+    system: SystemUsage,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slow_member: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    provenance: Option<Provenance>,
+}
+
+pub async fn show(global: &Global, selector: &str) -> Outcome {
+    let link = Link::open(global, IfMissing::Fail).await?;
+    let document = documents::trial(&link.fleet, selector).await?;
+    // Old coordinators lack this document, and the rest is useful without it.
+    let system = documents::of_trial(&link.fleet, &document.row.trial, "system").await;
+    let system: SystemUsage = system.unwrap_or_default();
+    let shown = Shown {
+        provenance: provenance::read(&link, &document.row.trial).await.ok(),
+        document,
+        slow_member: bonfire_domain::pace::slow_member(&system),
+        system,
+    };
+    print_result(&shown, || {
+        let mut out = describe(&shown.document, shown.provenance.as_ref());
+        if !shown.system.is_empty() {
+            out.push_str(&format!("\n{}", usage::rows(&shown.system)));
+        }
+        if let Some(slow) = &shown.slow_member {
+            out.push_str(&format!("\n{}\n", text::visible(slow)));
+        }
+        out
+    })
+}
+
+pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> String {
+    let row = &document.row;
+    let mut facts = vec![
+        ("trial", row.trial.clone()),
+        ("state", row.state.clone()),
+        ("value", text::optional(row.value)),
+        match row.steps {
+            Some(steps) => ("steps", steps.to_string()),
+            // The state does not know how far a program without an objective has come.
+            None if row.epochs == 0 && document.command.is_some() => ("epochs", String::new()),
+            None => ("epochs", row.epochs.to_string()),
+        },
+        ("parameters", text::parameters(&row.parameters)),
+        (
+            "dataset",
+            document
+                .dataset
+                .as_ref()
+                .map_or_else(|| "-".to_owned(), |d| d.chars().take(12).collect()),
+        ),
+    ];
+    let positive = document.outline().positive;
+    facts.extend(positive.map(|class| ("positive class", text::visible(class))));
+    if let Some(command) = &document.command {
+        facts.push((
+            "command",
+            text::visible(&Vec::from_iter(command.iter().map(|word| text::quoted(word))).join(" ")),
+        ));
+    }
+    if let Some(files) = &document.files {
+        facts.push(("files", files.chars().take(12).collect()));
+    }
+    facts.extend(document.image.clone().map(|digest| ("image", digest)));
+    if let Some(provenance) = provenance {
+        add_provenance(&mut facts, provenance);
+    }
+    if let Some(feasible) = row.feasible {
+        let violation = text::optional(row.violation);
+        facts.push((
+            "meets search.require",
+            match feasible {
+                true => "yes".to_owned(),
+                false => format!("no, violated by {violation}"),
+            },
+        ));
+    }
+    for (name, value) in &row.metrics {
+        // The value of the trial may be that of an earlier evaluation.
+        let when = if row.epochs > 1 {
+            " at the last evaluation"
+        } else {
+            ""
+        };
+        facts.push((name.as_str(), format!("{}{when}", text::number(*value))));
+    }
+    if let Some(reason) = &row.reason {
+        facts.insert(2, ("reason", reason.clone()));
+    }
+    if let Some(parent) = &row.parent {
+        facts.push(("forked from", parent.clone()));
+    }
+    facts.extend(
+        row.not_kept
+            .iter()
+            .map(|note| ("files", text::visible(note))),
+    );
+    if row.checkpoints_dropped {
+        facts.push(("checkpoints", DROPPED.to_owned()));
+    }
+    if !document.exact {
+        facts.push((
+            "exact",
+            "no: the hardware, the version or the virtual shards changed after it began".to_owned(),
+        ));
+    }
+    facts.retain(|(_, value)| !value.is_empty());
+    let mut out = table::facts(&facts);
+    if !document.attempt_history.is_empty() {
+        out.push('\n');
+        out.push_str(&table::of(
+            &document.attempt_history,
+            &[
+                ("attempt", Right, &|a| a.attempt.to_string()),
+                ("worker", Left, &|a| a.place()),
+                ("from step", Right, &|a| a.from_step.to_string()),
+                ("started", Left, &|a| table::short_time(&a.started)),
+                ("end", Left, &|a| {
+                    let end = text::attempt_end(a.end.as_deref().unwrap_or("running"));
+                    let note = a.not_counted.as_ref().map_or("", |_| "not counted: ");
+                    text::cut(&format!("{note}{}", end.replace('\n', " ")), 40)
+                }),
+            ],
+        ));
+    }
+    if !document.checkpoints.is_empty() {
+        out.push('\n');
+        out.push_str(&table::checkpoints(&document.checkpoints));
+    }
+    if !document.artifacts.is_empty() {
+        out.push('\n');
+        let count = document.artifacts.len();
+        out.push_str(&artifact::rows(
+            &document.artifacts[..count.min(ARTIFACTS_MAX)],
+        ));
+        if count > ARTIFACTS_MAX {
+            out.push_str(&format!(
+                "all {count}: bonfire trial artifact list {}\n",
+                row.trial
+            ));
+        }
+    }
+    out
+}
+
+fn add_provenance<'a>(facts: &mut Vec<(&'a str, String)>, provenance: &'a Provenance) {
+    // After a retry, the trial's document has the files and the image of the later trials.
+    facts.retain(|(name, _)| !["command", "files", "image"].contains(name));
+    facts.extend(
+        provenance
+            .source
+            .iter()
+            .chain(&provenance.data)
+            .map(|(name, value)| (name.as_str(), value.clone())),
+    );
+    let packages = Vec::from_iter(
+        provenance
+            .packages
+            .iter()
+            .map(|(name, version)| format!("{name}=={version}")),
+    );
+    let mut results = Vec::from_iter(
+        provenance
+            .results
+            .iter()
+            .map(|(name, value)| format!("{name} {}", text::optional(value.parse().ok()))),
+    );
+    if results.len() > RESULTS_MAX {
+        let more = results.drain(RESULTS_MAX..).count();
+        results.push(format!("and {more} more in -o json"));
+    }
+    for (mut title, parts) in [("packages", packages), ("results", results)] {
+        let lines = text::wrap(
+            &Vec::from_iter(parts.iter().map(|part| text::visible(part))),
+            ", ",
+            76,
+        );
+        facts.extend(
+            lines
+                .lines()
+                .map(|line| (std::mem::take(&mut title), line.trim().to_owned())),
+        );
+    }
+}

@@ -1,0 +1,248 @@
+//! What has made a trial: its provenance, its stored files, how they differ from those of another trial, and its repeat.
+
+mod archive;
+
+use axum::extract::{Path, Query, State};
+use axum::response::Response;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use bonfire_domain::admit::Notices;
+use bonfire_domain::cluster::{Sweep, Trial};
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::origin::Origin;
+use bonfire_domain::view::{self, CodeDiff, Provenance, StoredFile};
+use bonfire_domain::{Digest, TrialId, repeat, select};
+use bonfire_proto::bodies::Submitted;
+use bonfire_proto::wire::Submit;
+use http::StatusCode;
+use serde::Deserialize;
+use tokio::task::spawn_blocking;
+
+use super::asks::command_error;
+use super::{document_error, error_response};
+use crate::access::caller::{submitter, user};
+use crate::api::commands;
+use crate::api::context::Context;
+use crate::api::documents::{DocumentError, selectors};
+use crate::tracking::tracker::Points;
+
+/// An archive is read into memory, to list or compare its files.
+const ARCHIVE_BYTES_MAX: u64 = 64 << 20;
+
+type TrialPath = Path<(String, String)>;
+
+pub(super) fn routes() -> Router<Context> {
+    Router::new()
+        .route("/v1/trials/{sweep}/{number}/provenance", get(provenance))
+        .route("/v1/trials/{sweep}/{number}/files", get(files))
+        .route("/v1/trials/{sweep}/{number}/diff", get(diff))
+        .route("/v1/trials/{sweep}/{number}/repeat", post(repeat))
+}
+
+/// A trial as the caller sees it.
+struct Found {
+    id: TrialId,
+    sweep: Sweep,
+    trial: Trial,
+    origin: Option<Origin>,
+    is_hidden: bool,
+}
+
+impl Found {
+    async fn at(
+        context: &Context,
+        Path((sweep, number)): TrialPath,
+        only_reads: bool,
+    ) -> Result<Found, Response> {
+        Found::named(context, format!("{sweep}/{number}"), only_reads)
+            .await
+            .map_err(document_error)
+    }
+
+    async fn named(
+        context: &Context,
+        text: String,
+        only_reads: bool,
+    ) -> Result<Found, DocumentError> {
+        let text = selectors::trial(context, text, only_reads).await?;
+        let cluster = context
+            .app
+            .snapshot_of(text.rsplit_once('/').map_or("last", |(sweep, _)| sweep))
+            .await?;
+        let id = select::trial(&cluster, &text)?;
+        let found = cluster
+            .sweep(id.sweep)
+            .and_then(|sweep| Some((sweep, sweep.trial(id.number)?)));
+        let (sweep, trial) =
+            found.ok_or_else(|| DocumentError::NotFound(format!("{text} was deleted")))?;
+        Ok(Found {
+            id,
+            sweep: sweep.clone(),
+            trial: Trial::clone(&trial),
+            origin: cluster.origin(id.sweep).cloned(),
+            is_hidden: view::hides_program(sweep, submitter().map(|who| who.name).as_deref()),
+        })
+    }
+
+    fn label(&self) -> String {
+        self.sweep.label_of(self.id.number)
+    }
+
+    fn refuse(&self, why: String) -> Response {
+        error_response(
+            if self.is_hidden {
+                StatusCode::FORBIDDEN
+            } else {
+                StatusCode::BAD_REQUEST
+            },
+            why,
+        )
+    }
+
+    fn archive(&self) -> Result<Option<BlobRef>, String> {
+        view::stored_files(&self.sweep, &self.trial, self.is_hidden)
+            .map_err(|why| format!("the files of {} are {why}", self.label()))
+    }
+
+    /// Empty if the trial had no files.
+    async fn read_archive(&self, context: &Context) -> Result<Vec<u8>, String> {
+        let (Some(blob), label) = (self.archive()?, self.label()) else {
+            return Ok(Vec::new());
+        };
+        if blob.bytes > ARCHIVE_BYTES_MAX {
+            let max = ARCHIVE_BYTES_MAX >> 20;
+            return Err(format!(
+                "the files of {label} have more than {max} MiB: fetch them with bonfire trial files {label} FOLDER"
+            ));
+        }
+        let bytes = context.blobs.read_span((blob.digest, 0..blob.bytes)).await;
+        match bytes.map_err(|error| format!("cannot read the files of {label}: {error}"))? {
+            bytes if Digest::of(&bytes) == blob.digest => Ok(bytes),
+            _ => Err(format!("the stored files of {label} are damaged")),
+        }
+    }
+}
+
+fn failed(error: impl ToString) -> Response {
+    error_response(StatusCode::INTERNAL_SERVER_ERROR, error)
+}
+
+async fn provenance(
+    State(context): State<Context>,
+    path: TrialPath,
+) -> Result<Json<Provenance>, Response> {
+    let found = Found::at(&context, path, true).await?;
+    // Without the metrics, the rest is still useful.
+    let series = context
+        .tracker
+        .find(vec![found.id])
+        .await
+        .unwrap_or_default();
+    let document = spawn_blocking(move || {
+        let mut document = view::provenance(
+            &found.sweep,
+            &found.trial,
+            found.origin.as_ref(),
+            found.is_hidden,
+        );
+        let points = Points::open(series.into_iter().map(|series| (series, None)));
+        for (key, value) in points.iter().flat_map(Points::last_values) {
+            document
+                .results
+                .entry(format!("last {key}"))
+                .or_insert_with(|| format!("{value:?}"));
+        }
+        Json(document)
+    });
+    document.await.map_err(failed)
+}
+
+async fn files(
+    State(context): State<Context>,
+    path: TrialPath,
+) -> Result<Json<Vec<StoredFile>>, Response> {
+    let found = Found::at(&context, path, true).await?;
+    let bytes = found
+        .read_archive(&context)
+        .await
+        .map_err(|why| found.refuse(why))?;
+    spawn_blocking(move || archive::list(&bytes))
+        .await
+        .map_err(failed)?
+        .map(Json)
+        .map_err(failed)
+}
+
+#[derive(Deserialize)]
+struct DiffQuery {
+    to: String,
+}
+
+async fn diff(
+    State(context): State<Context>,
+    path: TrialPath,
+    Query(query): Query<DiffQuery>,
+) -> Result<Json<CodeDiff>, Response> {
+    let old = Found::at(&context, path, true).await?;
+    let new = Found::named(&context, query.to, true)
+        .await
+        .map_err(document_error)?;
+    let mut diff = CodeDiff::default();
+    if old.archive().is_err() || old.archive() != new.archive() {
+        match (
+            old.read_archive(&context).await,
+            new.read_archive(&context).await,
+        ) {
+            (Ok(old), Ok(new)) => {
+                diff.files = spawn_blocking(move || archive::diff(&old, &new))
+                    .await
+                    .map_err(failed)?
+                    .map_err(failed)?
+            }
+            (Err(why), _) | (_, Err(why)) => diff.not_compared = Some(why),
+        }
+    }
+    Ok(Json(diff))
+}
+
+/// Submits like any client, so the new sweep has the caller's name, account and limits.
+async fn repeat(
+    State(context): State<Context>,
+    path: TrialPath,
+) -> Result<(StatusCode, Json<Submitted>), Response> {
+    let found = Found::at(&context, path, false).await?;
+    let (sweep, trial) = (&found.sweep, &found.trial);
+    if let Some(why) = repeat::obstacle(sweep, trial, found.is_hidden) {
+        return Err(found.refuse(why));
+    }
+    let Some(mut spec) = repeat::spec(sweep, trial) else {
+        let text =
+            "its search no longer allows its parameters: add them to search.start of a new sweep";
+        return Err(found.refuse(format!("{}: {text}", found.label())));
+    };
+    if sweep.owner() != user().as_deref() {
+        (spec.resources.priority, spec.resources.preempt) = (spec.resources.priority.min(0), false);
+    }
+    let mut origin = found.origin.clone().unwrap_or_default();
+    env!("CARGO_PKG_VERSION").clone_into(&mut origin.version);
+    origin
+        .git
+        .iter_mut()
+        .for_each(|git| git.dirty |= sweep.has_replaced_program());
+    let request = Submit {
+        request_id: getrandom::u64().map_err(failed)?,
+        name: spec.name.clone(),
+        spec: spec.canonical(),
+        dataset: sweep.dataset,
+        fixed_name: false,
+        origin,
+    };
+    let notices = Notices {
+        warnings: Vec::from_iter(repeat::warning(sweep, trial)),
+        notes: Vec::new(),
+    };
+    let sweep = commands::submit(&context, request)
+        .await
+        .map_err(|error| command_error(&error))?;
+    Ok((StatusCode::CREATED, Json(Submitted { sweep, notices })))
+}

@@ -1,0 +1,103 @@
+//! Lists and compares the files in the archives of programs. No bytes stand for an archive without files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+use std::time::{Duration, Instant};
+
+use bonfire_domain::view::{FileDiff, StoredFile};
+use similar::TextDiff;
+
+/// More than clients pack.
+const UNPACKED_BYTES_MAX: u64 = 768 << 20;
+/// Limits of the lines that are compared: of one file, and of the changed files of one archive.
+const TEXT_BYTES_MAX: u64 = 1 << 20;
+const TEXTS_BYTES_MAX: u64 = 8 << 20;
+/// After this time, patches are still right, but may be longer than necessary.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
+
+#[derive(PartialEq)]
+struct Entry {
+    bytes: u64,
+    mode: u32,
+    digest: blake3::Hash,
+    text: Option<String>,
+}
+
+pub(super) fn list(archive: &[u8]) -> io::Result<Vec<StoredFile>> {
+    let entries = read(archive, &BTreeSet::new())?.into_iter();
+    Ok(entries
+        .map(|(name, Entry { bytes, .. })| StoredFile { name, bytes })
+        .collect())
+}
+
+pub(super) fn diff(old: &[u8], new: &[u8]) -> io::Result<Vec<FileDiff>> {
+    let (before, after) = (read(old, &BTreeSet::new())?, read(new, &BTreeSet::new())?);
+    let names = before.keys().chain(after.keys());
+    let changed = BTreeSet::from_iter(names.filter(|name| before.get(*name) != after.get(*name)));
+    let (old, new) = (read(old, &changed)?, read(new, &changed)?);
+    let deadline = Instant::now() + SEARCH_TIME_MAX;
+    let compare = |name: &String| {
+        let sides = [old.get(name), new.get(name)];
+        let change = match sides {
+            [None, _] => "added",
+            [_, None] => "removed",
+            [Some(old), Some(new)] if old.digest == new.digest => "mode changed",
+            _ => "changed",
+        };
+        let [old, new] = sides.map(|side| side.map_or(Some(""), |entry| entry.text.as_deref()));
+        let patch = old.zip(new).map(|(old, new)| {
+            TextDiff::configure()
+                .deadline(deadline)
+                .diff_lines(old, new)
+                .unified_diff()
+                .to_string()
+        });
+        FileDiff {
+            name: name.clone(),
+            change: change.to_owned(),
+            patch,
+        }
+    };
+    Ok(changed.into_iter().map(compare).collect())
+}
+
+/// `wanted`: the files whose text is needed.
+fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<String, Entry>> {
+    let (mut entries, mut room) = (BTreeMap::new(), TEXTS_BYTES_MAX);
+    if archive.is_empty() {
+        return Ok(entries);
+    }
+    let mut archive = tar::Archive::new(zstd::Decoder::new(archive)?.take(UNPACKED_BYTES_MAX));
+    for file in archive.entries()? {
+        let mut file = file?;
+        if !file.header().entry_type().is_file() {
+            continue;
+        }
+        let (name, bytes, mode) = (
+            file.path()?.display().to_string(),
+            file.size(),
+            file.header().mode()?,
+        );
+        let (mut hasher, mut text) = (blake3::Hasher::new(), None);
+        if wanted.contains(&name) && bytes <= TEXT_BYTES_MAX.min(room) {
+            let mut content = Vec::new();
+            file.read_to_end(&mut content)?;
+            hasher.update(&content);
+            text = String::from_utf8(content)
+                .ok()
+                .filter(|text| !text.contains('\0'));
+            room -= text.as_ref().map_or(0, |_| bytes);
+        }
+        let digest = hasher.update_reader(file)?.finalize();
+        entries.insert(
+            name,
+            Entry {
+                bytes,
+                mode,
+                digest,
+                text,
+            },
+        );
+    }
+    Ok(entries)
+}

@@ -1,0 +1,45 @@
+// The tags and the note of a run or trial, which users may change afterwards.
+
+import { mayChange } from "./caller.js";
+import { act, h } from "./dom.js";
+import { button, card, facts, fold, quiet } from "./parts.js";
+import { MLFLOW, call } from "./requests.js";
+
+/** MLflow's own pages use the same tag. */
+const NOTE = "mlflow.note.content";
+const NOTE_MAX = 5000;
+/** Other parts of the pages show these. */
+const ELSEWHERE = /^(bonfire\.(sweep|trial|state|objective|command)|mlflow\.(runName|parentRunId|log-model\.history|note\.content))$/;
+const isReserved = (key) => /^(bonfire|mlflow)\./.test(key);
+
+export function notesCard(run) {
+  const [note, isOpen] = [run.tags.get(NOTE), mayChange(run.owner) && run.state !== "deleted"];
+  const tags = [...run.tags].filter(([key]) => !ELSEWHERE.test(key));
+  const change = (verb, key, value) => call(`${MLFLOW}/runs/${verb}-tag`, { run_id: run.id, key, value });
+  const submit = (action) => (event) => {
+    event.preventDefault();
+    act(() => action(event.target));
+  };
+  const addTag = async (form) => {
+    const [, key, value] = /^([^=]*)=?(.*)$/.exec(form.elements.tag.value).map((part) => part.trim());
+    if (isReserved(key)) throw new Error("Tags that begin with bonfire. or mlflow. are reserved. Choose another name.");
+    await change("set", key, value);
+    form.reset();
+  };
+  const saveNote = async (form) => {
+    await change("set", NOTE, form.elements.note.value.trim());
+    form.closest("details").open = false;
+  };
+  const remove = (key) => button("×", () => act(() => change("delete", key)), { class: "small", "aria-label": `Remove the tag ${key}` });
+  const row = ([key, value]) => [key, h("span", { class: "row" }, value || quiet("empty"), isOpen && !isReserved(key) && remove(key))];
+  const tagField = h("input", { name: "tag", required: true, placeholder: "name or name=value", "aria-label": "New tag" });
+  const noteField = h("textarea", { name: "note", rows: 4, maxlength: NOTE_MAX, "aria-label": "Note" }, note);
+  const forms = [
+    h("form", { class: "filter", onsubmit: submit(addTag) }, tagField, h("button", {}, "Add tag")),
+    fold("note", note ? "Edit the note" : "Add a note", () =>
+      h("form", { class: "entry", onsubmit: submit(saveNote) }, noteField, h("button", {}, "Save note")),
+    ),
+  ];
+  if (!isOpen && !note && tags.length === 0) return null;
+  return card("Tags and note", [note && h("p", { class: "written" }, note), tags.length > 0 && facts(tags.map(row)), isOpen && forms]);
+}

@@ -1,0 +1,264 @@
+//! What has made the result of a trial, as texts that can be shown and compared.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{attempts, parameters_json, value_json};
+use crate::arguments::{command_of, shell_line};
+use crate::cluster::{Sweep, Trial};
+use crate::dataset::BlobRef;
+use crate::id::Digest;
+use crate::origin::Origin;
+use crate::spec::{Spec, TrialValue};
+
+/// Maximum number of characters of a command in a list.
+const LISTED_COMMAND_MAX: usize = 500;
+/// Keys of a spec that have no effect on a result, or that another group shows.
+const NO_SETTINGS: &str = "kind version name description tracking notify search command env train.seed data.dataset data.valid data.files";
+
+/// Texts by their names.
+pub type Facts = BTreeMap<String, String>;
+
+/// `GET /v1/trials/NAME/17/provenance`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Provenance {
+    pub trial: String,
+    /// Each name says which value of its metric it is, as in `best loss` and `last loss`.
+    pub results: Facts,
+    pub parameters: Facts,
+    /// `owner`, `command`, `files`, `commit`, `seed` and `image`.
+    pub source: Facts,
+    /// `NAME@VERSION` by the key in the spec.
+    pub data: Facts,
+    /// The versions of the imported Python packages.
+    pub packages: Facts,
+    /// The rest of the spec.
+    pub settings: Facts,
+    /// `env`. Empty if `hidden` is set.
+    pub variables: Facts,
+    /// Whether its files and variables are kept from this reader.
+    pub hidden: bool,
+    /// Why this reader cannot get its files.
+    pub no_files: Option<String>,
+    /// Why this reader cannot repeat the trial.
+    pub no_repeat: Option<String>,
+}
+
+/// An entry of `GET /v1/trials/NAME/17/files`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StoredFile {
+    pub name: String,
+    pub bytes: u64,
+}
+
+/// `GET /v1/trials/NAME/17/diff?to=TRIAL`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct CodeDiff {
+    pub files: Vec<FileDiff>,
+    /// Why the files cannot be compared.
+    pub not_compared: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FileDiff {
+    pub name: String,
+    /// `added`, `removed`, `changed`, or `mode changed`.
+    pub change: String,
+    /// The hunks of a unified diff. `None` if the file is binary or too large.
+    pub patch: Option<String>,
+}
+
+/// Whether the files and variables of a sweep are kept from a reader. `submitter`: the reader's name, if the reader has that role.
+pub fn hides_program(sweep: &Sweep, submitter: Option<&str>) -> bool {
+    submitter.is_some()
+        && submitter != sweep.owner()
+        && sweep
+            .spec
+            .program
+            .iter()
+            .any(|program| !program.env.is_empty())
+}
+
+/// The archive with which a trial ran, if it had any files.
+///
+/// # Errors
+/// Why this reader cannot get the files.
+pub fn stored_files(
+    sweep: &Sweep,
+    trial: &Trial,
+    is_hidden: bool,
+) -> Result<Option<BlobRef>, &'static str> {
+    match &sweep.spec.program {
+        Some(program) if program.here.is_some() => {
+            Err("not stored, because the trial ran in place")
+        }
+        Some(_) if is_hidden => {
+            Err("hidden from the role submitter, because they may contain a colleague's env")
+        }
+        Some(_) if sweep.has_replaced_program_of(trial) => {
+            Err("not kept, because a retry has replaced the program")
+        }
+        Some(program) => Ok(program.archive),
+        None => Ok(None),
+    }
+}
+
+/// The name of the value of a trial, such as `best loss`.
+pub fn value_name(spec: &Spec) -> String {
+    let kind = match spec.objective.trial_value() {
+        _ if spec.is_mean_over_instances() => "mean",
+        TrialValue::Best => "best",
+        TrialValue::Last => "last",
+        TrialValue::Mean => "mean",
+    };
+    format!("{kind} {}", spec.objective.metric)
+}
+
+/// The command of a program without a search, for lists.
+pub fn job_command(spec: &Spec) -> Option<String> {
+    let program = spec.program.as_ref().filter(|_| spec.search.is_none())?;
+    let mut line = shell_line(&command_of(program, spec, &BTreeMap::new(), None));
+    if let Some((end, _)) = line.char_indices().nth(LISTED_COMMAND_MAX) {
+        line.replace_range(end.., "...");
+    }
+    Some(line)
+}
+
+/// Of the results, it has only the trial's value: the state has no other metrics.
+pub fn provenance(
+    sweep: &Sweep,
+    trial: &Trial,
+    origin: Option<&Origin>,
+    is_hidden: bool,
+) -> Provenance {
+    let spec = sweep.spec_of(trial);
+    let spec = spec
+        .with_parameters(&trial.parameters)
+        .unwrap_or_else(|_| spec.into_owned());
+    let program = spec.program.as_deref();
+    let is_replaced = sweep.has_replaced_program_of(trial);
+    let files = stored_files(sweep, trial, is_hidden);
+    let commit = origin
+        .and_then(|origin| origin.git.as_ref())
+        .map(|git| match git.dirty {
+            _ if sweep.has_replaced_program() && !is_replaced => {
+                format!("{} with the changes of a retry", git.commit)
+            }
+            true => format!("{} with changes", git.commit),
+            false => git.commit.clone(),
+        });
+    let source = [
+        (
+            "owner",
+            Some(sweep.owner().unwrap_or("the fleet's own token").to_owned()),
+        ),
+        (
+            "command",
+            attempts::last_command(sweep, trial).map(|words| shell_line(&words)),
+        ),
+        // The whole digest would let anybody download the files.
+        (
+            "files",
+            files.map_or_else(
+                |why| Some(why.to_owned()),
+                |archive| Some(archive?.digest.short()),
+            ),
+        ),
+        ("commit", commit),
+        (
+            "seed",
+            (!spec.is_external()).then(|| text(&value_json(&spec.program_seed(&trial.parameters)))),
+        ),
+        (
+            "image",
+            program
+                .filter(|_| !is_replaced)
+                .and_then(|program| program.image_digest.clone()),
+        ),
+    ];
+    let mut data = Facts::from_iter(
+        spec.file_sources()
+            .map(|source| (source.key(), source.text.to_owned())),
+    );
+    if let Some(rows) = &spec.data {
+        data.insert("data.dataset".to_owned(), rows.dataset.clone());
+        data.extend(
+            rows.valid
+                .clone()
+                .map(|valid| ("data.valid".to_owned(), valid)),
+        );
+    }
+    let (mut settings, mut variables, mut packages) = (Facts::new(), Facts::new(), Facts::new());
+    if !is_replaced {
+        flatten("", &spec.resolved(), &mut settings);
+        settings.retain(|key, _| program.is_some() || !trial.parameters.contains_key(key));
+    }
+    if let Some(program) = program.filter(|_| !is_hidden && !is_replaced) {
+        variables.clone_from(&program.env);
+        // Their user has kept these values out of the spec.
+        for (_, value) in variables
+            .iter_mut()
+            .filter(|(name, _)| program.env_names.contains(name))
+        {
+            *value = format!(
+                "from the shell, with the digest {}",
+                Digest::of(value.as_bytes()).short()
+            );
+        }
+    }
+    for (name, version) in sweep
+        .packages(trial.number)
+        .iter()
+        .filter_map(|one| one.split_once("=="))
+    {
+        // A program may start Pythons of several environments.
+        packages
+            .entry(name.to_owned())
+            .and_modify(|first| *first = format!("{first}, {version}"))
+            .or_insert_with(|| version.to_owned());
+    }
+    Provenance {
+        trial: sweep.label_of(trial.number),
+        results: Facts::from_iter(
+            sweep
+                .value_of(trial)
+                .map(|value| (value_name(&sweep.spec), format!("{value:?}"))),
+        ),
+        parameters: parameters_json(&trial.parameters)
+            .into_iter()
+            .map(|(name, value)| (name, text(&value)))
+            .collect(),
+        source: source
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+            .collect(),
+        data,
+        packages,
+        settings,
+        variables,
+        hidden: is_hidden,
+        no_files: files.err().map(str::to_owned),
+        no_repeat: crate::repeat::obstacle(sweep, trial, is_hidden),
+    }
+}
+
+fn flatten(path: &str, value: &Value, into: &mut Facts) {
+    match value {
+        _ if NO_SETTINGS.split(' ').any(|key| key == path) => {}
+        Value::Object(fields) => {
+            for (key, value) in fields {
+                flatten(format!("{path}.{key}").trim_start_matches('.'), value, into);
+            }
+        }
+        value => _ = into.insert(path.to_owned(), text(value)),
+    }
+}
+
+fn text(value: &Value) -> String {
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned)
+}

@@ -1,0 +1,46 @@
+//! Reads the list of imported packages that `bonfire_packages.py` writes beside the metrics file.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::cluster::PACKAGES_MAX;
+use nix::fcntl::OFlag;
+
+/// Each report is an entry of the log, so a short trial only reports at its end.
+const READ_EVERY: Duration = Duration::from_secs(20);
+const FILE_BYTES_MAX: u64 = 256 << 10;
+
+#[derive(Default)]
+pub struct Packages {
+    read_at: Option<Instant>,
+    reported: usize,
+}
+
+impl Packages {
+    /// All packages, if a report is due and there are new ones.
+    pub fn read(&mut self, metrics: &Path, has_ended: bool) -> Option<Vec<String>> {
+        if !has_ended && self.read_at.get_or_insert_with(Instant::now).elapsed() < READ_EVERY {
+            return None;
+        }
+        self.read_at = None;
+        // The program may run under another account, and could leave a link or a pipe here.
+        let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+        let file = File::options()
+            .read(true)
+            .custom_flags(flags.bits())
+            .open(metrics.with_file_name("packages.txt"))
+            .ok()?;
+        let mut text = String::new();
+        file.take(FILE_BYTES_MAX).read_to_string(&mut text).ok()?;
+        let lines = BTreeSet::from_iter(
+            text.split_inclusive('\n')
+                .filter_map(|line| line.strip_suffix('\n')),
+        );
+        let packages = Vec::from_iter(lines.into_iter().take(PACKAGES_MAX).map(str::to_owned));
+        (std::mem::replace(&mut self.reported, packages.len()) < packages.len()).then_some(packages)
+    }
+}
