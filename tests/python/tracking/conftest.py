@@ -1,4 +1,5 @@
 import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -38,8 +39,11 @@ def page(server: Fleet, browser: Any, request: pytest.FixtureRequest) -> Iterato
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    with fleet(tmp_path_factory.mktemp("tracking") / "data", "--workers", "1") as running:
-        yield running
+    with pytest.MonkeyPatch.context() as patch:
+        # The trials of functions use the Python of their worker.
+        patch.setenv("PATH", os.path.dirname(sys.executable), prepend=os.pathsep)
+        with fleet(tmp_path_factory.mktemp("tracking") / "data", "--workers", "1") as running:
+            yield running
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 //! Tests of when the process of a slot is replaced.
 
-use bonfire_domain::spec::DeviceSpec;
 use bonfire_domain::{Attempt, SweepId, TrialId};
 
 use super::*;
@@ -58,17 +57,13 @@ fn process_that_was_killed_gets_no_further_attempt() {
 #[test]
 fn features_on_a_gpu_share_their_process_with_nothing() {
     let mut state = state();
-    let gpu = LocalGpu {
-        device: DeviceSpec::Cuda(0),
-        numerics: String::new(),
-        variables: vec![("CUDA_VISIBLE_DEVICES".to_owned(), "3".to_owned())],
-    };
-    state.select_gpu(Some(&gpu));
+    let variables = vec![("CUDA_VISIBLE_DEVICES".to_owned(), "3".to_owned())];
+    state.select_process(Some(variables));
     state.preparing = Some(Digest::of(b"features"));
     assert!(state.must_replace && state.launch().envs.len() == 1);
     // The attempt was stopped, and the next one needs no GPU.
     state.must_replace = false;
-    state.select_gpu(None);
+    state.select_process(None);
     assert!(state.must_replace && state.preparing.is_none());
     state.preparing = Some(Digest::of(b"rows"));
     assert!(state.launch().envs.is_empty());
