@@ -1,5 +1,7 @@
 //! Applies the entries of the Raft log to the replicated state.
 
+use std::sync::{Arc, Mutex};
+
 use bonfire_consensus::{RestoreError, StateMachine};
 use bonfire_domain::cluster::Cluster;
 use bonfire_domain::effect::Effect;
@@ -7,9 +9,28 @@ use bonfire_domain::{LogIndex, command};
 
 use super::special_entries::{MEMBERSHIP_PREFIX, MembershipChange, RUNS_PREFIX, RunsEntries};
 
+/// A snapshot that is decoded before the main loop needs it, with its index. Decoding may take seconds. If the loop answered no heartbeat
+/// for that long, a leader with this one follower would step down.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Decoded(Arc<Mutex<Option<(u64, Cluster)>>>);
+
+impl Decoded {
+    /// After an error, the main loop decodes the snapshot again, and reports the error.
+    pub(super) fn prepare(&self, index: u64, snapshot: &[u8]) {
+        if let (Ok(cluster), Ok(mut decoded)) = (Cluster::decode(snapshot), self.0.lock()) {
+            *decoded = Some((index, cluster));
+        }
+    }
+
+    fn take(&self, index: u64) -> Option<Cluster> {
+        Some(self.0.lock().ok()?.take_if(|(own, _)| *own == index)?.1)
+    }
+}
+
 /// The state machine of the Raft log: a [`Cluster`] that applies encoded entries.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterMachine {
+    pub(super) decoded: Decoded,
     cluster: Cluster,
     unreadable: Option<(u64, command::DecodeError)>,
     runs_entries: Option<RunsEntries>,
@@ -81,8 +102,17 @@ impl StateMachine for ClusterMachine {
         Box::new(move || cluster.encode())
     }
 
-    fn restore(&mut self, _index: u64, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.cluster = Cluster::decode(snapshot).map_err(|e| RestoreError(e.to_string()))?;
+    fn restore(&mut self, index: u64, snapshot: &[u8]) -> Result<(), RestoreError> {
+        let decoded = self
+            .decoded
+            .take(index)
+            .map_or_else(|| Cluster::decode(snapshot), Ok);
+        let old = std::mem::replace(
+            &mut self.cluster,
+            decoded.map_err(|e| RestoreError(e.to_string()))?,
+        );
+        // Freeing a large state takes long, too. Without a thread, it is freed here.
+        let _ = std::thread::Builder::new().spawn(move || drop(old));
         if let Some(runs_entries) = &self.runs_entries {
             runs_entries.restored();
         }

@@ -109,6 +109,7 @@ impl RunningLoop {
             }
         };
         let log = TimedLog {
+            decoded: host.machine().decoded.clone(),
             log: parts.log,
             seconds: parts.metrics.fsync.clone(),
         };

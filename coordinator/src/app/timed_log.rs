@@ -1,4 +1,4 @@
-//! Measures how long the log takes to store entries.
+//! Measures how long the log takes to store entries, and decodes the leader's snapshots on the log's thread.
 
 use std::time::Instant;
 
@@ -9,6 +9,7 @@ pub(super) struct TimedLog {
     pub(super) log: DiskLog,
     /// Gets the seconds of each append: one write and one sync.
     pub(super) seconds: Histogram,
+    pub(super) decoded: super::machine::Decoded,
 }
 
 impl LogStore for TimedLog {
@@ -16,6 +17,13 @@ impl LogStore for TimedLog {
         let began = Instant::now();
         self.log.append(batches)?;
         self.seconds.observe(began.elapsed().as_secs_f64());
+        let newest = batches
+            .iter()
+            .rev()
+            .find_map(|batch| batch.snapshot_index().zip(batch.snapshot_state()));
+        if let Some((index, state)) = newest {
+            self.decoded.prepare(index, state);
+        }
         Ok(())
     }
 

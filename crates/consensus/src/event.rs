@@ -122,6 +122,11 @@ impl Batch {
         (entries + snapshot + 64) as u64
     }
 
+    /// The encoded state in a snapshot from the leader, if there is one.
+    pub fn snapshot_state(&self) -> Option<&[u8]> {
+        self.snapshot.as_ref().map(|snapshot| &snapshot.data[..])
+    }
+
     /// Index of a snapshot from the leader, if there is one.
     pub fn snapshot_index(&self) -> Option<u64> {
         self.snapshot
