@@ -162,7 +162,11 @@ pub(super) fn judge(
         warned("unused-parameter"),
     ) {
         (_, Some(text)) => Failed(text, PASS),
-        (Some(other), None) => differs(first, other),
+        (Some(other), None) => differs(
+            first,
+            other,
+            other.has_moved() || second.is_some_and(|second| second.differs_from(first)),
+        ),
         (None, None) => Skipped("there are no two trials to compare"),
     };
     let all = [
@@ -261,7 +265,8 @@ fn continues(first: &Start, second: &Start) -> Finding {
     ))
 }
 
-fn differs(first: &Start, other: &Start) -> Finding {
+/// `moves_later`: whether a later start has shown that the objective is no constant.
+fn differs(first: &Start, other: &Start, moves_later: bool) -> Finding {
     let shown = text::parameters(&other.parameters);
     let is_rate = |name: &str| {
         ["lr", "lr0", "learningrate"].contains(
@@ -297,9 +302,9 @@ fn differs(first: &Start, other: &Start) -> Finding {
             Passed(format!("{shown} gives {}", text::number(*value)))
         }
         // A metric such as mAP can be 0 in all the epochs that the first start has trained.
-        Some(value)
+        Some(_)
             if !first.has_moved()
-                && other.has_moved()
+                && moves_later
                 && first
                     .notes
                     .first()
@@ -307,8 +312,7 @@ fn differs(first: &Start, other: &Start) -> Finding {
                     .is_some_and(|(a, b)| a.rates != b.rates) =>
         {
             Passed(format!(
-                "{shown} gives the optimiser another learning rate, and later {}",
-                text::number(*value)
+                "{shown} gives the optimiser another learning rate; the objective only moves later"
             ))
         }
         Some(_) => Failed(
