@@ -376,7 +376,32 @@ impl Foreground {
         }
     }
 
-    async fn shut_down(self) {
+    /// Other commands in this folder use this command's workers. Their sweeps could go on with workers of their own, but a terminal would be
+    /// lost, and a job in place would run twice.
+    async fn wait_for_guests(link: &Link) {
+        let mut is_noted = false;
+        while let Ok(rows) = documents::sweeps(&link.fleet).await
+            && let Some(row) = rows.iter().find(|row| {
+                row.personal && row.state == "running" && link.is_sweep_locked(&row.sweep)
+            })
+        {
+            if !std::mem::replace(&mut is_noted, true) {
+                note(&format!(
+                    "waiting for {0}, which uses this command's workers; Ctrl-C interrupts {0}",
+                    row.sweep
+                ));
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    async fn shut_down(mut self) {
+        if self.workers.is_some() && !self.signals.is_sigterm() {
+            tokio::select! {
+                () = self.signals.next() => {}
+                () = Foreground::wait_for_guests(&self.link) => {}
+            }
+        }
         drop(self.signals); // from now on, any signal ends the process at once
         if self.pools.is_some() {
             note("ending the jobs of this command");

@@ -5,7 +5,7 @@ use bonfire_domain::change::Step;
 use bonfire_domain::cluster::SweepState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::id::SweepId;
-use bonfire_domain::spec::{Problem, Spec};
+use bonfire_domain::spec::{Problem, Program, Spec};
 
 use super::commands::CommandError;
 use super::context::Context;
@@ -16,8 +16,7 @@ pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), C
     let Some(program) = &mut spec.program else {
         return Ok(());
     };
-    let refuse =
-        |key: &str, text: &str| Err(CommandError::Problems(vec![Problem::at_path(key, text)]));
+
     program.account = account(context);
     if program.account.is_some() && program.image.is_some() {
         return refuse(
@@ -25,6 +24,19 @@ pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), C
             "containers cannot run under the account of your token: use setup or --here, or a token without an account",
         );
     }
+    check_files_are_free(context, program, None).await
+}
+
+fn refuse(key: &str, text: &str) -> Result<(), CommandError> {
+    Err(CommandError::Problems(vec![Problem::at_path(key, text)]))
+}
+
+/// Refuses a program in place if a sweep other than `own` may still save to the same files.
+async fn check_files_are_free(
+    context: &Context,
+    program: &Program,
+    own: Option<SweepId>,
+) -> Result<(), CommandError> {
     if program.here.is_none() {
         return Ok(());
     }
@@ -33,7 +45,7 @@ pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), C
         let mut open = view
             .cluster
             .sweeps()
-            .filter(|sweep| !sweep.state.is_terminal());
+            .filter(|sweep| !sweep.state.is_terminal() && Some(sweep.id) != own);
         open.find(|sweep| {
             sweep
                 .spec
@@ -82,6 +94,7 @@ pub(crate) async fn check_steps(
         return Ok(());
     }
     check_owner(context, id, "edit, fork or retry it").await?;
+    check_files_are_free(context, program, Some(id)).await?;
     match program.console && !matches!(steps, [Step::Edit(_)]) {
         true => Err(CommandError::InvalidRequest(
             "an interactive job is never repeated: start a new one".to_owned(),

@@ -48,6 +48,10 @@ impl Clients {
         }
     }
 
+    pub fn has_terminal(&self) -> bool {
+        self.job.iter().any(|(console, _)| console.has_terminal())
+    }
+
     fn next(&self, trial: &Trial<'_>) -> Option<Request> {
         for socket in trial.inbox.take_clients() {
             let requests = self.requests.0.clone();
@@ -137,12 +141,15 @@ impl Run<'_> {
         if has_client {
             *seen = Instant::now();
         }
-        // Only a terminal can be taken up again: a pipe would lack bytes. Interactive shells ignore SIGTERM.
-        if (!has_client && !console.has_terminal())
-            || seen.elapsed() > CLIENT_AWAY_MAX
-            || self.trial.requested_end().is_some()
-        {
-            hang_up(hung_up, &self.started.child.rest());
+        let processes = || self.started.child.rest();
+        let is_over = match self.trial.requested_end() {
+            // Commands get SIGTERM and their time to save. Interactive shells ignore SIGTERM, so they are left over.
+            Some(_) => console.has_terminal() && processes().into_iter().all(super::end::is_shell),
+            // Only a terminal can be taken up again: a pipe would lack bytes.
+            None => (!has_client && !console.has_terminal()) || seen.elapsed() > CLIENT_AWAY_MAX,
+        };
+        if is_over {
+            hang_up(hung_up, &processes());
         }
     }
 

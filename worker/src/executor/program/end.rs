@@ -27,6 +27,7 @@ use crate::executor::trial::Position;
 use crate::machine::process::tree;
 use crate::protocol::frames::ExecutorOrder;
 
+pub(super) use self::shells::is_shell;
 pub(super) use self::stop::Saves;
 
 /// How long after a value a program may take to begin its checkpoint: usually, and if the value has reached `stop_at`.
@@ -77,18 +78,8 @@ impl Run<'_> {
         let lines = self.started.child.finish_log();
         self.store_the_rest(&status, stop.as_ref());
         self.started.child.finish_container();
-        if let Some(keep) = self
-            .program
-            .keep
-            .as_ref()
-            .filter(|_| self.started.folder.is_in_place() && self.trial.is_reporter())
-            && let Err(error) =
-                super::here::copy_kept(&self.started.folder, keep, &self.started.earlier)
-        {
-            self.trial.outbox.warn(
-                "keep",
-                &format!("not stored, but still in your folder: {error}"),
-            );
+        if self.started.folder.is_in_place() && self.trial.is_reporter() {
+            self.move_out();
         }
         let end = match stop {
             Some(_) if self.is_at_rung && self.trial.requested_end().is_none() => {
@@ -174,7 +165,9 @@ impl Run<'_> {
                     // For programs that do not check whether the file exists.
                     Action::Terminate => {
                         self.interrupt();
-                        shells = self.started.child.program().and_then(Shells::terminate);
+                        shells = self.started.child.program().and_then(|program| {
+                            Shells::terminate(program, self.started.clients.has_terminal())
+                        });
                         if shells.is_none() {
                             self.started.child.signal(Signal::SIGTERM);
                         }

@@ -11,11 +11,34 @@ use bonfire_launch::files::blob_of;
 use ignore::WalkBuilder;
 use ignore::gitignore::GitignoreBuilder;
 
+use super::Run;
 use super::folder::Folder;
-use crate::protocol::spool::{stamp_of, versions_below};
+use crate::protocol::spool::{RIVAL, Version, stamp_of, versions_below};
 
 /// The size and the time of each file, by its path in the user's folder.
-pub(super) type Matches = BTreeMap<PathBuf, (u64, i128)>;
+type Matches = BTreeMap<PathBuf, (u64, i128)>;
+
+type Versions = BTreeMap<String, Version>;
+
+/// The files at the start of the program.
+#[derive(Default)]
+pub(super) struct Earlier {
+    /// The matches of `keep` that are not this trial's.
+    pub matches: Matches,
+    /// What the private folder has.
+    pub restored: Versions,
+}
+
+impl Earlier {
+    /// What the program has written into the private folder. Scripts get there by saving beside the path of `{resume}`.
+    fn strays(&self, folder: &Folder) -> Versions {
+        let mut files = Versions::from_iter(versions_below(&folder.private));
+        files.retain(|name, version| {
+            self.restored.get(name) != Some(version) && !name.starts_with(RIVAL)
+        });
+        files
+    }
+}
 
 /// The files that `keep` names.
 pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
@@ -69,12 +92,39 @@ pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
     Ok(files.collect())
 }
 
+impl Run<'_> {
+    /// Must be called when a program in place has ended, before its files are stored.
+    pub(super) fn move_out(&self) {
+        let (folder, earlier, outbox) = (
+            &self.started.folder,
+            &self.started.earlier,
+            &self.trial.outbox,
+        );
+        if let Some(name) = earlier.strays(folder).keys().next() {
+            let trial = &self.trial.begin.order.label;
+            outbox.warn("earlier-folder", &format!("{trial} has saved {name} beside the copy that {{resume}} named. Such files are no checkpoints, and are not in your folder: fetch them with bonfire trial artifact get {trial} . FOLDER, and give the script a fixed folder for its saves"));
+        }
+        if let Some(keep) = &self.program.keep
+            && let Err(error) = copy_kept(folder, keep, earlier)
+        {
+            outbox.warn(
+                "keep",
+                &format!("not stored, but still in your folder: {error}"),
+            );
+        }
+    }
+}
+
 /// Copies the matches of `keep` that have changed, so that they become artifacts.
-pub(super) fn copy_kept(folder: &Folder, keep: &[String], before: &Matches) -> io::Result<()> {
-    let mut result = Ok(());
+fn copy_kept(folder: &Folder, keep: &[String], earlier: &Earlier) -> io::Result<()> {
+    let (strays, mut result) = (earlier.strays(folder), Ok(()));
     for (name, _) in matches(&folder.work, keep)?
         .iter()
-        .filter(|(name, stamp)| before.get(*name) != Some(stamp))
+        // A stray file exists nowhere else, while the file in the user's folder stays.
+        .filter(|(name, stamp)| {
+            earlier.matches.get(*name) != Some(stamp)
+                && !strays.contains_key(&*name.to_string_lossy())
+        })
     {
         let copy = folder.private.join(name);
         // The path may have a restored file, which may be a link into the cache.

@@ -73,7 +73,7 @@ pub(super) struct Started {
     pub cores: Cores,
     pub clients: Clients,
     /// In place: the matches of `keep` from before the trial.
-    pub earlier: super::here::Matches,
+    pub earlier: super::here::Earlier,
     _ports: Vec<PortClaim>,
 }
 

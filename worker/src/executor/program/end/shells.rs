@@ -25,13 +25,16 @@ pub struct Shells {
     commands: Vec<u32>,
     /// Set if the kernel would show 0 as the exit code of a command, because that belongs to another user.
     has_hidden_command: bool,
+    /// Shells on a terminal ignore SIGTERM, and pass it on to nobody.
+    has_terminal: bool,
 }
 
 impl Shells {
     /// Sends SIGTERM to the commands of a program. `None` if it is no shell, or handles the signal itself.
-    pub fn terminate(program: u32) -> Option<Shells> {
+    pub fn terminate(program: u32, has_terminal: bool) -> Option<Shells> {
         let mut shells = Shells::default();
-        is_plain_shell(program).then(|| shells.stop(program))?;
+        shells.has_terminal = has_terminal;
+        is_plain_shell(program, has_terminal).then(|| shells.stop(program))?;
         for pid in &shells.commands {
             shells.has_hidden_command |= fs::read_link(format!("/proc/{pid}/exe")).is_err();
             send(*pid, Signal::SIGTERM);
@@ -50,7 +53,7 @@ impl Shells {
             std::thread::sleep(CHECK_INTERVAL);
         }
         for child in children(shell) {
-            match is_plain_shell(child) {
+            match is_plain_shell(child, self.has_terminal) {
                 true => self.stop(child),
                 false if is_filter(child) => {}
                 false => self.commands.push(child),
@@ -77,33 +80,36 @@ impl Drop for Shells {
     fn drop(&mut self) {
         // A shell that was killed meanwhile may have lost its id to another process.
         self.stopped
-            .retain(|pid| stat(*pid).is_some_and(|stat| stat.state != 'Z') && is_plain_shell(*pid));
+            .retain(|pid| stat(*pid).is_some_and(|stat| stat.state != 'Z') && is_shell(*pid));
         for signal in [Signal::SIGTERM, Signal::SIGCONT] {
             self.stopped.iter().for_each(|pid| send(*pid, signal));
         }
     }
 }
 
-/// Whether a process is a shell that SIGTERM would kill.
-fn is_plain_shell(pid: u32) -> bool {
-    let file = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-    let name = file.file_name().unwrap_or_default().to_string_lossy();
+/// Whether a process is a shell that would not tell its commands of SIGTERM.
+fn is_plain_shell(pid: u32, has_terminal: bool) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let lacks_sigterm = |key: &str| {
         let mask = status.lines().find_map(|line| line.strip_prefix(key));
         let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
         mask.is_some_and(|mask| mask & (1 << (libc::SIGTERM - 1)) == 0)
     };
+    is_shell(pid) && (has_terminal || ["SigCgt:", "SigIgn:"].into_iter().all(lacks_sigterm))
+}
+
+pub fn is_shell(pid: u32) -> bool {
+    let file = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
     // busybox is also `cp` and `sleep`, which must get the signal.
     let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let is_shell = match &*name {
+    match &*name {
         "busybox" => command
             .split('\0')
             .next()
             .is_some_and(|it| it.ends_with("sh")),
         name => SHELLS.contains(&name),
-    };
-    is_shell && ["SigCgt:", "SigIgn:"].into_iter().all(lacks_sigterm)
+    }
 }
 
 fn is_filter(pid: u32) -> bool {
@@ -131,7 +137,7 @@ mod tests {
             let (mut output, mut text) =
                 (BufReader::new(shell.stdout.take().unwrap()), String::new());
             output.read_line(&mut text).unwrap();
-            let shells = Shells::terminate(shell.id()).unwrap();
+            let shells = Shells::terminate(shell.id(), false).unwrap();
             while shells.have_ended_well().is_none() {
                 std::thread::sleep(CHECK_INTERVAL);
             }

@@ -21,7 +21,7 @@ use crate::executor::program::save::watch::checkpoint_above;
 use crate::executor::program::team::link::Link;
 use crate::executor::program::team::machines::{Folders, Machine};
 use crate::executor::program::{io_failed, root_cause};
-use crate::protocol::spool::note_sent;
+use crate::protocol::spool::{note_sent, versions_below};
 
 impl Launch<'_> {
     /// Runs `setup` if this worker has not done so yet.
@@ -130,13 +130,13 @@ impl Launch<'_> {
         Ok(origin)
     }
 
-    /// With `workdir: here`, makes the user's folder the working directory. Returns the matches of `keep` that are not this trial's.
+    /// With `workdir: here`, makes the user's folder the working directory.
     pub(super) fn move_in(
         &mut self,
         restored: Option<&Origin>,
-    ) -> Result<here::Matches, AttemptEnd> {
+    ) -> Result<here::Earlier, AttemptEnd> {
         let Some(place) = &self.program.here else {
-            return Ok(here::Matches::new());
+            return Ok(here::Earlier::default());
         };
         let unusable = |error: io::Error| {
             failed(
@@ -156,6 +156,14 @@ impl Launch<'_> {
                 .any(|pattern| checkpoint_above(pattern, path).is_some());
             if is_of_trial && here::has_same(&own, &self.folder.private.join(path)) {
                 set(&mut self.variables, RESUME, &own);
+            } else if !self
+                .program
+                .command
+                .iter()
+                .any(|word| word.contains("{resume}") || word.contains(RESUME))
+            {
+                let (own, trial) = (own.display(), &self.trial.begin.order.label);
+                self.trial.outbox.warn("changed-checkpoint", &format!("{own} is not the stored checkpoint of {trial}: the file may be a later save, half of a save, or that of another job. The command has no {{resume}}, so the program may read that file; to put the stored checkpoint there, use bonfire checkpoint export"));
             } else {
                 eprintln!(
                     "{} stays as it is; {{resume}} and {RESUME} name a copy of the stored checkpoint",
@@ -164,7 +172,7 @@ impl Launch<'_> {
             }
         }
         if !self.trial.is_reporter() {
-            return Ok(here::Matches::new());
+            return Ok(here::Earlier::default());
         }
         // The restored files are no outputs.
         note_sent(&self.trial.begin.spool).map_err(io_failed("list the files"))?;
@@ -174,7 +182,11 @@ impl Launch<'_> {
             .keep
             .as_deref()
             .filter(|_| self.trial.id().attempt.0 == 1);
-        here::matches(&self.folder.work, keep.unwrap_or_default()).map_err(unusable)
+        Ok(here::Earlier {
+            matches: here::matches(&self.folder.work, keep.unwrap_or_default())
+                .map_err(unusable)?,
+            restored: versions_below(&self.folder.private).into_iter().collect(),
+        })
     }
 
     /// Whether this member fills its working directory, and keeps the files in it.

@@ -6,6 +6,7 @@ import os
 import random
 import select
 import socket
+import subprocess
 import sys
 import termios
 import urllib.request
@@ -112,7 +113,66 @@ def test_what_cannot_run_in_place_is_refused(fleet):
     flags = ["--here", "--set", "checkpoint.files=last.pt"]
     sweep = fleet.submit("bob", "echo ready; sleep 600", *flags)
     assert f"{sweep} has not ended" in fleet.by("bob", "run", *flags, "--", "true", code=2)
-    fleet.run("sweep", "cancel", sweep)
+    fleet.run("trial", "stop", f"{sweep}/0")
+    wait_until(lambda: fleet.json("sweep", "show", sweep)["state"] != "running", 60)
+    other = fleet.submit("bob", "echo ready; sleep 600", *flags)
+    assert f"{other} has not ended" in fleet.by("bob", "trial", "resume", f"{sweep}/0", code=2)
+    fleet.run("sweep", "cancel", other)
+
+
+BESIDE = """
+import os, sys, time
+resume = os.environ.get("BONFIRE_RESUME")
+for epoch in [9] if resume else [1, 2]:
+    with open(resume or "beside.pt", "w") as file: file.write(str(epoch))
+    print("epoch", epoch, "ready")
+time.sleep(0 if resume else 600)
+"""
+
+
+def test_saves_beside_the_copy_of_a_checkpoint_are_kept_and_named(fleet):
+    home, settings = fleet.home("bob"), ["checkpoint.files=beside.pt", "keep=[beside.pt]", r"metrics.epoch=epoch (\d)"]
+    (home / "beside.py").write_text(BESIDE)
+    sweep = fleet.submit("bob", f"{sys.executable} beside.py", "--here", *[f"--set={one}" for one in settings])
+    wait_until(lambda: "@" in fleet.attempt("checkpoint", "list", f"{sweep}/0").stdout, 60)
+    fleet.run("sweep", "pause", sweep)
+    wait_until(lambda: fleet.json("trial", "show", f"{sweep}/0")["state"] != "running", 60)
+    (home / "beside.pt").write_text("half a save")
+    fleet.run("sweep", "resume", sweep)
+    topics = {one["topic"] for one in fleet.json("sweep", "watch", sweep)["warnings"]}
+    assert {"earlier-folder", "changed-checkpoint"} <= topics
+    fleet.by("bob", "trial", "artifact", "get", f"{sweep}/0", "beside.pt", "stored")
+    assert [(home / name).read_text() for name in ("stored", "beside.pt")] == ["9", "half a save"]
+
+
+def test_without_a_fleet_the_first_job_waits_for_the_second(fleet, tmp_path):
+    def start(name):
+        script = f"echo start >> {name}; until [ -e {name}.end ]; do sleep 0.1; done"
+        words = [fleet.binary, "run", "--here", *["--slots=2"] * (name == "first"), "--", "sh", "-c", script]
+        job = subprocess.Popen(words, cwd=tmp_path, stderr=subprocess.PIPE, text=True)
+        wait_until((tmp_path / name).exists, 60)
+        return job
+
+    first, second = start("first"), start("second")
+    (tmp_path / "first.end").touch()
+    has_waited = any("uses this command's workers" in line for line in first.stderr)
+    (tmp_path / "second.end").touch()
+    assert (has_waited, second.wait(60), first.wait(60)) == (True, 0, 0)
+    assert (tmp_path / "second").read_text() == "start\n"
+
+
+def test_a_command_in_an_interactive_shell_has_time_to_save(fleet):
+    home, (master, slave) = fleet.home("bob"), os.openpty()
+    (home / "slow.py").write_text(
+        "import signal, time\nsignal.pthread_sigmask(signal.SIG_BLOCK, [15])\nopen('began', 'w')\n"
+        "signal.sigwait([15])\ntime.sleep(6)\nopen('saved', 'w')"
+    )
+    job = fleet.start("bob", "run", "-it", "--here", "--", "bash", "--norc", stdin=slave, stdout=slave)
+    os.write(master, f"{sys.executable} slow.py\n".encode())
+    wait_until((home / "began").exists, 60)
+    fleet.by("bob", "sweep", "pause", "last")
+    assert job.wait(60) != 0 and (home / "saved").exists()
+    assert "did not end" not in fleet.run("trial", "logs", "last/0")
 
 
 def test_a_job_runs_once_within_the_time_of_the_fleet(fleet):
