@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -37,7 +38,7 @@ def doubts(sweep: Document, inputs: Inputs, folder: Path | None) -> Iterator[str
     for path, stamp in _entries(record, folder and folder / name):
         if stamp == _opened.UNKNOWN:
             unknown.add(path)
-        elif stamp != _opened.stamp_of(path) and Path(path) not in inputs.compared:
+        elif _opened.has_changed(path, stamp) and Path(path) not in inputs.compared:
             changed.add(path)
     for package, version in ((record.versions if record else None) or {}).items():
         if inputs.versions.get(package) != version:
@@ -50,6 +51,18 @@ def doubts(sweep: Document, inputs: Inputs, folder: Path | None) -> Iterator[str
         yield f"{_listed(changed)} {verb} changed since {name} began, so its values may be outdated"
     if unknown:
         yield f"the values of {name} may be outdated, because {_opened.CANNOT_COMPARE}{_listed(unknown)}"
+
+
+def mixture(sweep: Document, folder: Path | None) -> Iterator[str]:
+    """A warning if the trials of this sweep have read different versions of a file."""
+    entries = _entries(Record.of(sweep), folder and folder / sweep["sweep"])
+    versions = Counter(
+        (path, stamp.startswith(_opened.LINK))
+        for path, stamp in entries
+        if stamp != _opened.MISSING
+    )
+    if mixed := {path for (path, _), count in versions.items() if count > 1}:
+        yield f"the trials of {sweep['sweep']} have read different versions of {_listed(mixed)}, so their values may not be comparable"
 
 
 def _entries(record: Record | None, journal: Path | None) -> set[_opened.Entry]:

@@ -112,7 +112,8 @@ def pack(
         _pickling.write_arrays(arrays, own)
     else:
         raise CannotSend(_too_large(size, needs.fingerprint))
-    (own / "plan.json").write_text(json.dumps(plan), "utf-8")
+    # With a line for each line of the function, `trial diff` shows what has changed.
+    (own / "plan.json").write_text(json.dumps(plan, indent=1), "utf-8")
     for problem in needs.problems(content, counting):
         warn(f"warning: {problem}")
     return packed

@@ -21,6 +21,8 @@ from ._values import warn
 Entry = tuple[str, str]
 """A path with its stamp, or the description of another input with `UNKNOWN`."""
 UNKNOWN, MISSING = "unknown", "missing"
+LINK = "link to "
+"""The stamp of a link that was resolved begins with this text."""
 TOPIC = "unsent-input"
 """That of the warning by which a trial tells of an input if it cannot reach the journal."""
 CANNOT_COMPARE = "tune cannot compare "
@@ -44,6 +46,12 @@ def stamp_of(path: str) -> str:
     except OSError:
         return MISSING
     return f"{found.st_size} {found.st_mtime_ns} {found.st_ctime_ns}"
+
+
+def has_changed(path: str, stamp: str) -> bool:
+    if stamp.startswith(LINK):
+        return not os.path.islink(path) or LINK + os.readlink(path) != stamp
+    return stamp != stamp_of(path)
 
 
 def read(journal: str) -> set[Entry]:
@@ -88,6 +96,7 @@ class _Watch:
         self._known: set[Entry] | None = None
         self._waiting: list[Entry] = []
         self._seen: set[str] = set()
+        self.missed: set[str] = set()
         self._ignored: set[str] = set()
 
     def note(self, event: str, arguments: tuple[Any, ...], caller: str) -> None:
@@ -105,15 +114,17 @@ class _Watch:
         else:
             self._note_path(event, _absolute(arguments[0]), arguments[-1], caller)
 
-    def note_read(self, path: str) -> None:
+    def note_read(self, path: str, stamp: str = "") -> None:
         if path in self._seen or _SYSTEM.search(f"{path}/"):
             return
         folder = path
         while folder and folder not in self._ignored:
             folder = folder.rpartition("/")[0]
         if not folder:
-            self._seen.add(path)
-            self._add((path, stamp_of(path)))
+            # A link may also be opened, and then the file's own stamp counts too.
+            if not stamp:
+                self._seen.add(path)
+            self._add((path, stamp or stamp_of(path)))
 
     def _note_path(self, event: str, path: str, flags: Any, caller: str) -> None:
         # What the trial has made itself is no input.
@@ -148,7 +159,7 @@ class _Watch:
         try:
             self._append(self._journal, entry)
         except OSError:
-            if entry[1] != MISSING:
+            if not entry[1].startswith((MISSING, LINK)):
                 self.is_on = False  # a sweep keeps only the first warning of a topic
                 warn(TOPIC, f"{CANNOT_COMPARE}{entry[0]} on {os.uname().nodename}")
 
@@ -186,12 +197,41 @@ def watch_trial(plan: dict[str, Any]) -> None:
     # On another machine, the same path may be another file.
     is_here = folder and machine == os.uname().nodename
     watch.write_to(os.path.join(folder, sweep) if is_here else "")
+    # Python has no audit events for these two calls.
+    for old, new in [(_os_stat, _stat), (_os_readlink, _readlink)]:
+        setattr(os, old.__name__, new)
+        for able in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
+            if old in able:
+                able.add(new)
+
+
+_os_stat, _os_readlink = os.stat, os.readlink
+
+
+def _stat(path: Any, **options: Any) -> os.stat_result:
+    try:
+        return _os_stat(path, **options)
+    except FileNotFoundError:
+        if options.get("dir_fd") is None and len(watch.missed) < _ENTRIES_MAX:
+            watch.missed.add(_absolute(path))
+        raise
+
+
+def _readlink(path: Any, **options: Any) -> Any:
+    target = _os_readlink(path, **options)
+    if watch.is_on and options.get("dir_fd") is None:
+        watch.note_read(_absolute(path), LINK + os.fsdecode(target))
+    return target
 
 
 def note_named(plan: dict[str, Any]) -> None:
     """At the end of a trial. Compiled code causes no events, so it may have read the files that the function names."""
     for path in filter(os.path.isfile, plan["absolute"]):
         if path not in watch.appended:
+            watch.note_read(path)
+    # A path that the trial has asked for and then made is no input.
+    for path in [*watch.missed]:
+        if watch.is_on and not os.path.lexists(path):
             watch.note_read(path)
     watch.is_on = False
 

@@ -146,6 +146,7 @@ def load(plan: dict[str, Any], sent: Path, root: Path) -> tuple[Any, dict[str, A
     if not (folder / INDEX).exists():
         sys.exit(
             f"the function's variables are not in {folder} on {os.uname().nodename}; "
+            "large variables are not stored with a sweep, so repeat or "
             "continue the sweep with the same call of bonfire.tune, on its machine"
         )
 

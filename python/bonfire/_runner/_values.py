@@ -79,7 +79,7 @@ class Returned:
         )
         if self.unit == "epoch" and has_only_steps:
             warn(
-                "scheduler-unit",
+                "steps-without-epochs",
                 "the scheduler counts epochs, but the function logs only steps, so no trial is stopped early; "
                 'log epoch= too, or set unit: step, as in scheduler={"kind": "auto", "unit": "step", "max": STEPS}',
             )

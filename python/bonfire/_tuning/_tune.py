@@ -256,6 +256,12 @@ class _Request:
         return _function.identify(self.function, choices, self.metrics, self.files)
 
     def continue_or_start(self, run: Run, resume: bool) -> Document:
+        sweep = self._continue_or_start(run, resume)
+        for doubt in _inputs.mixture(sweep, _inputs.journals(run.connection)):
+            run.progress.warn(f"warning: {doubt}; resume=False starts a new sweep")
+        return sweep
+
+    def _continue_or_start(self, run: Run, resume: bool) -> Document:
         record = self.record._replace(versions=self.inputs.versions)
         earlier = Earlier(run, self.spec["name"], record) if resume else None
         if earlier and (document := self._continue(earlier)):

@@ -162,7 +162,7 @@ def test_the_examples_of_tune_run_one_after_another(reader):
     reader.path("cells.py").write_text("\n".join(block["text"] for block in reader.blocks))
     printed = reader.run("python3 cells.py")
     assert re.findall("warning: ([^,]*)", printed) == ["each trial changes its own copy of results"], printed
-    assert len(document(reader, "sweep list")) == 5  # two of the seven calls continue the first sweep
+    assert len(document(reader, "sweep list")) == 6  # two of the eight calls continue the first sweep
 
 
 def customers(numbers):

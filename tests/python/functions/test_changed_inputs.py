@@ -135,3 +135,28 @@ def test_on_a_fleet_only_a_file_that_was_not_sent_is_named(told, tmp_path):
         assert [told(lambda x: int(Path("sent.csv").read_text()), **options) for _ in range(2)] == ["", ""]
         first, second = (told(lambda x: int((tmp_path / "shared.csv").read_text()), **options) for _ in range(2))
     assert first == "" and f"cannot compare {tmp_path}/shared.csv on " in second
+
+
+def test_moved_links_and_files_that_appear_are_compared(told, tmp_path):
+    for version in "12":
+        (tmp_path / version).write_text(version)
+    (tmp_path / "latest").symlink_to("1")
+
+    def objective(x):
+        os.makedirs(tmp_path / f"made{x}" / "inner")
+        return int((tmp_path / "latest").resolve().read_text()) + (tmp_path / "optional").exists()
+
+    assert told(objective) == told(objective) == ""
+    (tmp_path / "optional").touch()
+    (tmp_path / "latest").unlink()
+    (tmp_path / "latest").symlink_to("2")
+    assert f"warning: {tmp_path}/latest, {tmp_path}/optional have changed" in told(objective)
+
+
+def test_data_that_changes_during_a_sweep_is_named(told, tmp_path):
+    (tmp_path / "rows").write_text("1")
+
+    def objective(x):
+        return (tmp_path / "rows").write_text((tmp_path / "rows").read_text() + "1")
+
+    assert f"different versions of {tmp_path}/rows," in told(objective, parallel=1)
