@@ -23,6 +23,7 @@ pub async fn write(global: &Global, model: &str, file: &Path) -> Outcome {
     {
         card.add_provenance(provenance);
     }
+    card.sections.retain(|section| !section.rows.is_empty());
     let is_page = file
         .extension()
         .is_some_and(|extension| extension == "html" || extension == "htm");

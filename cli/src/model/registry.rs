@@ -151,13 +151,19 @@ pub async fn provenance(client: &Client, trained: &TrainedModel) -> Option<Prove
     let Provenance {
         trial,
         parameters,
-        source,
+        mut source,
         data,
         packages,
         ..
     } = crate::trial::provenance::read(client, &trained.description.trial)
         .await
         .ok()?;
+    let served = trained
+        .description
+        .unknown
+        .get(super::serving_files::KEY)
+        .and_then(|files| files.as_str());
+    source.extend(served.map(|files| ("served files".to_owned(), files.to_owned())));
     // Everybody can read the stored file, so it has no variables.
     Some(Provenance {
         trial,

@@ -1,16 +1,38 @@
 //! `model register --spec`: gives the checkpoint of a program the files that serve it.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 
 use bonfire_client::sweep::program;
-use bonfire_client::{Client, Error};
+use bonfire_client::{Client, Error, text};
+use bonfire_domain::Digest;
 use bonfire_domain::spec::Problem;
 use bonfire_serving::model::TrainedModel;
 use serde_json::json;
 
 use crate::args::SpecArgs;
-use crate::output::notices;
+use crate::output::{notices, warn};
 use crate::sweep::spec;
+
+/// The key in a model's description that says which files serve the model.
+pub const KEY: &str = "serving_files";
+const NAMES_MAX: usize = 20;
+
+fn digests(archive: Option<&[u8]>) -> Result<BTreeMap<PathBuf, Digest>, Error> {
+    let read = |archive| -> io::Result<_> {
+        let mut found = BTreeMap::new();
+        for entry in tar::Archive::new(zstd::Decoder::new(archive)?).entries()? {
+            let (mut entry, mut content) = (entry?, Vec::new());
+            entry.read_to_end(&mut content)?;
+            found.insert(entry.path()?.into_owned(), Digest::of(&content));
+        }
+        Ok(found)
+    };
+    archive
+        .map_or(Ok(BTreeMap::new()), read)
+        .map_err(|error| Error::failed(format!("cannot read the program's files: {error}")))
+}
 
 /// # Errors
 /// The model is a built-in one, or the spec cannot serve it.
@@ -68,10 +90,28 @@ pub async fn take_from(
     let archive = program::upload(client, &file)
         .await?
         .and_then(|program| program.archive);
+    let of_training = digests(trained.files.as_deref())?;
     trained.files = match archive {
         Some(blob) => Some(client.fleet.blobs().get(blob.digest, blob.bytes).await?),
         None => None,
     };
+    let served = digests(trained.files.as_deref())?;
+    let changed = of_training.iter().filter(|(name, digest)| {
+        served.get(*name) != Some(digest) && name.file_name() != path.file_name()
+    });
+    let changed = Vec::from_iter(
+        changed
+            .map(|(name, _)| name.to_string_lossy())
+            .take(NAMES_MAX),
+    )
+    .join(", ");
+    let mut files = archive.map_or_else(|| "none".to_owned(), |blob| blob.digest.short());
+    if !changed.is_empty() {
+        warn(&text::visible(&format!(
+            "files have changed since the training, so the model may answer differently: {changed}; for the earlier files, see bonfire trial files {trial}"
+        )));
+        files += &format!(", with changes since the training: {changed}");
+    }
     if let Some(spec) = trained.description.spec.as_object_mut() {
         spec.shift_remove("setup");
         spec.extend(
@@ -81,10 +121,10 @@ pub async fn take_from(
         );
     }
     // The folder of a version is named by its description, so other files must change the description.
-    trained.description.unknown.insert(
-        "serving_files".to_owned(),
-        json!(archive.map(|blob| blob.digest.short())),
-    );
+    trained
+        .description
+        .unknown
+        .insert(KEY.to_owned(), json!(files));
     notices(&[format!(
         "the version has the checkpoint of {trial}, and the files of {} as they are now",
         path.display()

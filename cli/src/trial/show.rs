@@ -73,7 +73,7 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
             document
                 .dataset
                 .as_ref()
-                .map_or_else(|| "-".to_owned(), |d| d.chars().take(12).collect()),
+                .map_or_else(String::new, |d| d.chars().take(12).collect()),
         ),
     ];
     let positive = document.outline().positive;

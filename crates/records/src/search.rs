@@ -117,7 +117,14 @@ impl Query {
         let found = found.map(|(_, column, is_number)| (*column, *is_number));
         found.ok_or_else(|| {
             let names: Vec<&str> = self.table.attributes.iter().map(|a| a.0).collect();
-            invalid(format!("unknown attribute {key}; use {}", names.join(", ")))
+            let prefixed = match self.table.name {
+                "runs" => format!(", or write metrics.{key}, params.{key} or tags.{key}"),
+                _ => String::new(),
+            };
+            invalid(format!(
+                "unknown attribute {key}; use {}{prefixed}",
+                names.join(", ")
+            ))
         })
     }
 

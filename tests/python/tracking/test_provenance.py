@@ -147,9 +147,11 @@ def test_a_finished_program_is_registered_and_its_card_outlasts_the_sweep(projec
         project.write("serve.py", f"import bonfire\nbonfire.serve(lambda rows: [{answer}], columns={{'x': 'number'}})")
         project.run(*register)
     assert len({one["source"] for one in project.json("model", "show", "shop")["versions"]}) == 2
+    project.write("train.py", "changed = True")
+    assert "may answer differently: train.py;" in project.attempt(*register).stderr
     project.run("sweep", "delete", "last")
     project.run("model", "card", "shop", "card.md")
-    for text in ["| lr | 0.125 |", "train.py --lr=0.125", "| PyYAML |", "| owner |", "serve.py"]:
+    for text in ["| lr | 0.125 |", "train.py --lr=0.125", "| PyYAML |", "| owner |", "serve.py", "training: train.py"]:
         assert text in (project.path / "card.md").read_text()
 
 

@@ -115,7 +115,14 @@ def test_a_list_has_commands_and_names_the_kind_of_each_value(project: Project, 
 
 def test_the_filter_takes_words_and_dates(server: Fleet, page: Any) -> None:
     experiment = new_experiment(server, "words")
-    log_run(server, experiment, "a", {"loss": [0.1]}, {"net": "ResNet"}, {"mlflow.note.content": "Ann's up and down"})
+    log_run(
+        server,
+        experiment,
+        "a",
+        {"loss": [0.1]},
+        {"net": "ResNet", "lr": 0.55},
+        {"mlflow.note.content": "Ann's up and down"},
+    )
     log_run(server, experiment, "b", {"loss": [0.9]}, {"net": "resnet", "lr": 0.5})
     noon = int(datetime.datetime(2020, 2, 29, 12).timestamp() * 1000)
     post(server, "runs/create", experiment_id=experiment, run_name="c", start_time=noon)

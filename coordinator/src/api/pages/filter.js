@@ -30,9 +30,13 @@ function conditions(part) {
   if (dated) return dateCondition(...dated.slice(1));
   if (CONDITION.test(part.replaceAll(new RegExp(QUOTED, "g"), "''"))) return part;
   const words = part.matchAll(new RegExp(`(?:(since|after|before|until)\\s+)?(${DATE})(?!\\S)|(${QUOTED})|\\S+`, "gi"));
-  return [...words].map(([word, side, date, phrase]) =>
-    date ? dateCondition("start_time", OPERATORS[side?.toLowerCase()], date) : `text ILIKE ${quoted(`%${phrase?.slice(1, -1) ?? word}%`)}`,
-  );
+  return [...words].flatMap(([word, side, date, phrase]) => {
+    if (date) return dateCondition("start_time", OPERATORS[side?.toLowerCase()], date);
+    if (/^(or|not)$/i.test(word)) throw new Refused(`the filter has no ${word}; to find that word, put it in quotes`);
+    // lr=0.1 must not find lr=0.15.
+    const end = !phrase && /.=./.test(word) ? " %" : "%";
+    return `text ILIKE ${quoted(`%${phrase?.slice(1, -1) ?? word}${end}`)}`;
+  });
 }
 
 /** Parts that are joined by "and" are conditions, or plain words and dates. Throws `Refused` for a date that does not exist. */

@@ -29,7 +29,7 @@ pub struct Provenance {
     /// Each name says which value of its metric it is, as in `best loss` and `last loss`.
     pub results: Facts,
     pub parameters: Facts,
-    /// `owner`, `command`, `files`, `commit`, `seed` and `image`.
+    /// `owner`, `command`, `files`, `commit`, `image`, and `seed` or `BONFIRE_SEED`. A registered model may have `served files`.
     pub source: Facts,
     /// `NAME@VERSION` by the key in the spec.
     pub data: Facts,
@@ -150,6 +150,9 @@ pub fn provenance(
             true => format!("{} with changes", git.commit),
             false => git.commit.clone(),
         });
+    // A program that is only offered a seed may use another one.
+    let is_seed_passed = trial.parameters.contains_key("seed")
+        || program.is_none_or(|program| program.command.iter().any(|word| word.contains("{seed}")));
     let source = [
         (
             "owner",
@@ -169,7 +172,11 @@ pub fn provenance(
         ),
         ("commit", commit),
         (
-            "seed",
+            if is_seed_passed {
+                "seed"
+            } else {
+                "BONFIRE_SEED"
+            },
             (!spec.is_external()).then(|| text(&value_json(&spec.program_seed(&trial.parameters)))),
         ),
         (

@@ -18,10 +18,10 @@ pub(super) struct Table {
 }
 
 /// Not an attribute in MLflow. All texts of a run, in which the pages look for plain words.
-const RUN_TEXT: &str = "concat_ws(' ', e.name, e.user, e.status, \
+const RUN_TEXT: &str = "' ' || concat_ws(' ', e.name, e.user, e.status, \
     (SELECT group_concat(key || '=' || value, ' ') FROM parameters WHERE owner = e.number), \
     (SELECT group_concat(iif(key GLOB 'mlflow.*' OR key GLOB 'bonfire.*', '', key || '=') || value, ' ') FROM run_tags \
-     WHERE owner = e.number AND key NOT IN ('bonfire.objective', 'mlflow.log-model.history')))";
+     WHERE owner = e.number AND key NOT IN ('bonfire.objective', 'mlflow.log-model.history'))) || ' '";
 
 pub(super) const RUNS: Table = Table {
     name: "runs",
