@@ -18,7 +18,7 @@ import bonfire_wandb
 from bonfire_imports import after_import, around
 
 _FOLDER = os.environ["BONFIRE_SURVEY"]
-_WORK = f"{_FOLDER}/work/"
+_WORK = os.path.join(_FOLDER, "work", "")
 _DEPTH_MAX, _SETTINGS_MAX = 4, 2000
 _steps, _has_written = 0, False
 _known: set[tuple[str, str]] = set()

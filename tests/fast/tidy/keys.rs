@@ -17,6 +17,11 @@ const ALLOWED: &[(&str, &str)] = &[
         "settings, messages and responses of users' databases and APIs",
     ),
     ("cli/src/mlflow.rs", "runs of another MLflow server"),
+    ("cli/src/sweep/init/wandb.rs", "the file of a sweep of W&B"),
+    (
+        "crates/client/src/sweep/here.rs",
+        "the variables of the shell",
+    ),
     ("cli/src/mlflow/folder.rs", "MLflow's folders"),
     (
         "cli/src/mlflow/server.rs",

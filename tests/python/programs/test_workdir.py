@@ -238,7 +238,7 @@ def test_a_machine_downloads_and_unpacks_once_and_has_the_same_paths(tmp_path, s
             log = wait_for(running, sweep, "completed")
             log += "executor " + Path(f"/proc/{worker.pid}/io").read_text().splitlines()[1]
     assert size < sum(received) < size + 500_000
-    modules = sum(file.stat().st_size for file in (tmp_path / "worker/python").rglob("*.py"))
+    modules = sum(file.stat().st_size for file in (tmp_path / "worker/workers/0/python").rglob("*.py"))
     written = [int(count) for count in re.findall(r"executor wchar: (\d+)", log)]
     assert len(written) == 5 and size < sum(written) - modules < size + 500_000
     folders = re.findall(r"works in (\d) (\S+)", log)

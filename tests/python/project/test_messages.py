@@ -10,7 +10,7 @@ from support.paths import BONFIRE, ROOT
 
 # Comments and characters are matched only so that their quotes begin no text.
 TOKEN = re.compile(r"""//[^\n]*|'(?:\\.|[^\\'])'|\br(#*)"(?P<raw>.*?)"\1|"(?P<text>(?:\\.|[^\\"])*)" """.strip(), re.S)
-FLAG = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*[a-z0-9](?![\w{])")
+FLAG = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*[a-z0-9](?![\w{-])")
 
 # For a folder or file, the commands that print its messages or that these advise. The longest path counts.
 COMMANDS_OF = {
@@ -20,18 +20,22 @@ COMMANDS_OF = {
     "cli/src/dataset": ["dataset add", "dataset diff"],
     "cli/src/fleet/temporary.rs": ["worker"],
     "cli/src/fleet/token.rs": ["token create"],
-    "cli/src/fleet/up.rs": ["coordinator"],
+    "cli/src/fleet/up.rs": ["coordinator", "worker"],
     "cli/src/mlflow/gc.rs": ["gc"],
     "cli/src/model/evaluate.rs": ["evaluate"],
     "cli/src/model/export.rs": ["checkpoint export"],
     "cli/src/model/package.rs": ["package"],
     "cli/src/model/predict.rs": ["predict"],
+    "cli/src/model/serving_files.rs": ["model register"],
+    "cli/src/output/formulas.rs": ["dataset export", "predict"],
     "cli/src/sweep/": ["run"],
     "cli/src/sweep/export.rs": ["sweep export"],
     "cli/src/sweep/init.rs": ["init"],
+    "cli/src/sweep/rehearse/": ["validate"],
     "cli/src/trial/artifact.rs": ["trial artifact add"],
     "cli/src/trial/ask.rs": ["trial tell"],
     "coordinator/": ["coordinator", "coordinator restore"],
+    "coordinator/src/api/personal.rs": ["run"],
     "crates/client/src/dataset/": ["dataset add"],
     "crates/client/src/documents.rs": ["dataset add"],
     "crates/client/src/repair.rs": ["fleet drain"],
@@ -57,7 +61,7 @@ COMMANDS_OF = {
 # What stands before a flag of another program, or is such a flag.
 FOREIGN = re.compile(
     r"mlflow server| -- python|tensorboard --|tar c? ?--|curl |kubectl |aws s|torchrun's"
-    r"|cargo build --|--features|--nodes|--gpus all|\[--"
+    r"|cargo build --|--features|--nodes|--gpus all|\[--|--lr=|mount --|unshare --"
 )
 # Many commands read files, but only these have flags for it.
 READING = "(with init or dataset add: "

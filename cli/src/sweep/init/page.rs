@@ -40,7 +40,7 @@ impl Page {
 
     pub fn todo(&mut self, task: impl AsRef<str>) {
         let task = text::visible(task.as_ref());
-        self.line(format!("# TODO: {task}"));
+        self.line(format!("# OPEN: {task}"));
         self.todo.push(task);
     }
 
@@ -59,7 +59,7 @@ impl Page {
             let todo = if self.todo.is_empty() {
                 ""
             } else {
-                ", and see to the lines with TODO"
+                ", and see to the lines with OPEN"
             };
             format!(
                 "{}\nwrote {path}: check its guesses{todo}\ntest it with:  bonfire validate {path} --rehearse\nstart it with: bonfire run {path}",

@@ -89,7 +89,7 @@ impl Survey {
                 .find(|state| !state.trim().is_empty())
                 .unwrap_or_default(),
         );
-        let mut parts = last.split("\x1b[");
+        let mut parts = last.split("\u{1b}[");
         let plain = String::from_iter(
             parts
                 .next()

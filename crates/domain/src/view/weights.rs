@@ -39,7 +39,7 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
         _ if !is_program => "checkpoint.keep has left them out, or they were deleted".to_owned(),
         _ if !trial.checkpoints.is_empty() => "no checkpoint of that epoch is stored".to_owned(),
         _ if trial.state == TrialState::Completed => {
-            "its program has written no weights, or keep leaves them out".to_owned()
+            "no checkpoint was saved, and no file with weights was kept".to_owned()
         }
         _ if has_file => "it was stopped, and has no checkpoint".to_owned(),
         _ => "it was stopped before its program saved one; save after each epoch, and name the file in checkpoint.files"

@@ -245,7 +245,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         match search.scheduler.without_pauses() {
             Some(scheduler) => search.scheduler = scheduler,
             None => {
-                let message = "needs trials that can pause, and a command cannot by default: set search.scheduler.pause: true if it saves checkpoints and can continue from them, otherwise use auto, asha, median or plateau";
+                let message = "this scheduler pauses trials. If the program saves checkpoints and continues from them, set search.scheduler.pause: true; otherwise use auto, asha, median or plateau";
                 sink.push(root.position_of(path), path, message);
                 search.scheduler = super::SchedulerKind::None;
             }
@@ -303,7 +303,7 @@ fn check_checkpoint_files(root: &Node, program: &Program, sink: &mut Sink) {
         } else if name.is_none_or(|name| name == "**") {
             "names no file or folder; write a pattern such as out/last.pt or out/checkpoint-*"
         } else if program.has_other_braces(pattern) {
-            "cannot have placeholders or braces; write * for a part that varies"
+            "cannot have placeholders or braces; write * for a part that varies, or {trial} with workdir: here"
         } else {
             continue;
         };

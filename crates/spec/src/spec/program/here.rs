@@ -61,8 +61,7 @@ impl Program {
         } else if self.keep.iter().flatten().any(is_common) {
             Some(("keep", text))
         } else {
-            let text =
-                "in place, a trial gets the checkpoint of another trial only through {resume}";
+            let text = "in place, a trial gets the checkpoint of another trial only as a path: pass {resume} to the program";
             (are_forks && !self.checkpoint_files.is_empty() && !passes(RESUME))
                 .then_some(("command", text))
         }
