@@ -180,7 +180,11 @@ _before(
 )
 _before("torch.serialization", "save", lambda obj, f, *_, **__: _write(f, True))
 _before("safetensors", "serialize_file", lambda tensor_dict, filename, *_, **__: _write(filename, True))
-_before("h5py", "File.__init__", lambda _, name, mode="r", *__, **___: mode == "r" or _write(name, False, mode == "w"))
+_before(
+    "h5py",
+    "File.__init__",
+    lambda _, name, mode="r", *__, **___: None if mode == "r" else _write(name, False, mode == "w"),
+)
 for _writer in ("torch.utils.tensorboard.writer", "tensorboardX.writer"):
     _before(
         _writer,
