@@ -132,7 +132,7 @@ async fn submit_to_workers(front: &mut Foreground, file: &SpecFile) -> Result<St
         front.check_fit(&file.spec).await?;
     }
     for advice in bonfire_client::sweep::here::advice(file, front.needs_workers().await?) {
-        crate::output::note(&text::visible(&advice));
+        hint(&text::visible(&advice));
     }
     let name = create(front, file).await?;
     tell(

@@ -113,3 +113,9 @@ def test_errors_speak_of_the_function(bonfire):
         bonfire.tune(lambda x: math.nan, {"x": [1]}, **GRID)
     with pytest.raises(RuntimeError, match=r"pauses trials; use bonfire\.save"):
         bonfire.tune(lambda x: x, {"x": [1]}, epochs=9, scheduler="hyperband", **GRID)
+
+
+def test_advice_for_commands_is_not_given_to_functions(bonfire, capsys):
+    bonfire.tune(lambda x: x, {"x": [1]}, trials=1, goal="minimize")
+    said = capsys.readouterr().err
+    assert "completed" in said and "--here" not in said
