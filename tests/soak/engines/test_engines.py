@@ -173,7 +173,8 @@ def test_files_that_are_deleted_with_the_container_are_named(site):
     output, _ = site.run(f"for f in {files}; do mkdir -p $f; echo 1 >$f/new; done")
     assert "completed" in output and "deleted with" not in output
     output, _ = site.run("mkdir /app; echo 1 >/app/model.pt; echo 1 >~/best.pt")
-    assert "such as ~/best.pt, /app/model.pt." in " ".join(output.split())
+    assert "such as /app/model.pt." in " ".join(output.split())
+    assert [one["name"] for one in site.trial()["artifacts"]] == ["home/best.pt"]
     for folder in ["/tmp", "/tmp/results", "/var/output", "/usr/src/app"]:
         output, _ = site.run(f"mkdir -p {folder}; echo 1 >{folder}/model.pt")
         assert f"such as {folder}/model.pt." in " ".join(output.split())
