@@ -61,7 +61,7 @@ def submitted(process):
 def test_the_readme_tunes_a_script_here_and_on_a_fleet_that_loses_a_worker(with_pytorch, tmp_path):
     reader, hold = with_pytorch, tmp_path / "hold"
     last_line = 'val_loss {loss:.6f}")\n'
-    changes = {last_line: last_line + holding(hold), "=6\nwave-w3z": "=1\nwave-w3z", "trials=6": "trials=2"}
+    changes = {last_line: last_line + holding(hold), "=6\ntrain-w3z": "=1\ntrain-w3z", "trials=6": "trials=2"}
     reader.open(
         "README.md", changes | {"--coordinator first:7400\nworker": "--coordinator first:7400 --slots 1\nworker"}
     )
