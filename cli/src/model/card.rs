@@ -23,7 +23,9 @@ pub async fn write(global: &Global, model: &str, file: &Path) -> Outcome {
     {
         card.add_provenance(provenance);
     }
-    card.sections.retain(|section| !section.rows.is_empty());
+    if trained.is_program() {
+        card.sections.retain(|section| !section.rows.is_empty());
+    }
     let is_page = file
         .extension()
         .is_some_and(|extension| extension == "html" || extension == "htm");
