@@ -90,7 +90,9 @@ fn kills_lose_nothing_and_change_nothing() {
         assert_eq!(document["state"], "completed", "seed {seed}: {document}");
         let trials = document["trials"].as_array().unwrap();
         assert_eq!(trials.len(), 6);
-        assert!(trials.iter().all(|t| t["state"] == "completed"));
+        for trial in trials {
+            assert_eq!(trial["state"], "completed", "seed {seed}: {trial}");
+        }
         let attempts: u64 = trials.iter().filter_map(|t| t["attempts"].as_u64()).sum();
         interrupted += attempts - 6;
         assert_eq!(metrics(&fleet, &name, 6), expected, "seed {seed}");
