@@ -391,6 +391,7 @@ impl Foreground {
                     row.sweep
                 ));
             }
+            // The other command may be killed, and the release of its file lock causes no event.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }

@@ -72,7 +72,7 @@ pub(super) struct Started {
     _environment: Option<Environment>,
     pub cores: Cores,
     pub clients: Clients,
-    /// In place: the matches of `keep` from before the trial.
+    /// In place: the files from before the program.
     pub earlier: super::here::Earlier,
     _ports: Vec<PortClaim>,
 }
