@@ -17,6 +17,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from weakref import WeakKeyDictionary
 
+import bonfire_messages
 from bonfire_imports import after_import, around
 
 TYPE_CHECKING = False
@@ -31,33 +32,31 @@ with open(f"{_FOLDER}/plan", encoding="utf-8") as _plan:
 # Without a reader, this fails instead of waiting.
 _pipe = os.open(f"{_FOLDER}/records", os.O_WRONLY | os.O_NONBLOCK)
 os.set_blocking(_pipe, True)
-_PIPE = os.fstat(_pipe)
+_PIPE = os.fstat(_pipe)[1:3]  # its inode and device
 _clock, _numbers, _thread = time.time_ns, itertools.count(1), _local()
-_steps = _writes = _writes_at_step = 0
+_pid = _steps = _writes = _writes_at_step = 0
 _jobs: set[_Job] = set()
 # The number of writes at the first step of each optimiser.
 _optimizers: WeakKeyDictionary[object, int] = WeakKeyDictionary()
 
 
 def _tell(kind: str, text: str = "", job: _Job | None = None) -> bool:
+    """This runs at each step, with cold caches. So it calls no other function in Python."""
+    try:
+        # The size orders the lines of the metrics file among the records, whoever has written them.
+        metrics_bytes = os.stat(_METRICS).st_size
+    except OSError:
+        metrics_bytes = 0
+    origin = f"{job.pid} {job.number} {job.steps} {job.time}" if job else f"{_pid} 0 {_steps} 0"
+    record = f"{kind} {origin} {_clock()} {metrics_bytes} ".encode()
+    if text:
+        # Up to this size, the records of several processes do not mix.
+        record = (record + text.replace("\n", "\r").encode(errors="replace"))[: select.PIPE_BUF - 1]
     try:
         # The script may have closed the pipe, and have got its number for a file.
-        if not os.path.samestat(os.fstat(_pipe), _PIPE):
-            return False
-        origin = f"{job.number} {job.steps} {job.time}" if job else f"0 {_steps} 0"
-        record = f"{kind} {os.getpid()} {origin} {_clock()} {_metrics_bytes()} {text}".replace("\n", "\r")
-        # Up to this size, the records of several processes do not mix.
-        return os.write(_pipe, record.encode(errors="replace")[: select.PIPE_BUF - 1] + b"\n") > 0
+        return os.fstat(_pipe)[1:3] == _PIPE and os.write(_pipe, record + b"\n") > 0
     except OSError:
         return False
-
-
-def _metrics_bytes() -> int:
-    """This orders the lines of the metrics file among the records, whoever has written them."""
-    try:
-        return os.stat(_METRICS).st_size
-    except OSError:
-        return 0
 
 
 def _site() -> int:
@@ -70,12 +69,14 @@ def _site() -> int:
 
 
 class _Job:
-    """A thread, or a task of a thread pool, with all that it starts. It saves the weights as of its start."""
+    """A thread, a task of a pool or an item of a queue, with all that it starts. It has the weights as of its start."""
 
-    def __init__(self) -> None:
-        self.number, self.steps, self.time, self.site = next(_numbers), _steps, _clock(), _site()
+    def __init__(self, note: str = "") -> None:
+        """With a note, this process does the job for its parent, and reports in the parent's name."""
+        origin = map(int, note.split()) if note else (_pid, next(_numbers), _steps, _clock(), _site())
+        self.pid, self.number, self.steps, self.time, self.site = origin
         self.parts: set[int] = set()
-        self.is_told = self.has_failed = False
+        self.is_told = self.may_be_partial = False
 
     def tell(self) -> None:
         if self.parts and not self.is_told:
@@ -87,7 +88,7 @@ class _Job:
         if not self.parts:
             _jobs.discard(self)
             if self.is_told:
-                _tell("error" if self.has_failed else "done", job=self)
+                _tell("partial" if self.may_be_partial else "done", job=self)
 
 
 def _as_job(function: Any, is_daemon: bool) -> tuple[Any, Callable[[], None]]:
@@ -107,7 +108,7 @@ def _as_job(function: Any, is_daemon: bool) -> tuple[Any, Callable[[], None]]:
         try:
             return function(*arguments, **options)
         except BaseException:
-            job.has_failed = True
+            job.may_be_partial = True
             raise
         finally:
             _end_item()
@@ -151,9 +152,28 @@ def _get_item(get: Any, queue: Any) -> Any:
     jobs = vars(queue).get("_bonfire_jobs")
     job = jobs.popleft() if jobs and len(jobs) == len(queue.queue) else None
     if job and getattr(_thread, "job", None):
-        job.parts.add(0)
-        _thread.job, _thread.item = job, (queue, job, _thread.job)
+        _begin_item(queue, job)
     return get(queue)
+
+
+def _write_note() -> str:
+    """Likewise, one child process may do all saves. Each message that the training sends there is a job of its own."""
+    if not _steps:
+        return ""
+    job = getattr(_thread, "job", None) or _Job()
+    return f"{job.pid} {next(_numbers)} {job.steps} {job.time} {job.site}"
+
+
+def _read_note(channel: object, note: str) -> None:
+    if not _steps:
+        _begin_item(channel, _Job(note))
+
+
+def _begin_item(queue: object, job: _Job) -> None:
+    _end_item()
+    job.parts.add(0)
+    job.may_be_partial = True  # each file of a checkpoint may be an item
+    _thread.job, _thread.item = job, (queue, job, getattr(_thread, "job", None))
 
 
 def _end_item(queue: Any = None) -> None:
@@ -168,6 +188,21 @@ def _await_item(get: Any, queue: Any, *arguments: Any, **options: Any) -> Any:
     return get(queue, *arguments, **options)
 
 
+def _run_child(run: Any, *arguments: Any, **options: Any) -> Any:
+    try:
+        return run(*arguments, **options)
+    finally:
+        _end_item()
+
+
+def _before_load() -> None:
+    _tell("load")
+    # A child that loads the weights of a message may validate them. Its values then come at any later step.
+    job = getattr(_thread, "job", None)
+    if job and job.pid != _pid:
+        _end_item()
+
+
 def _step() -> None:
     global _steps, _writes_at_step
     _steps, _writes_at_step, _thread.job = _steps + 1, _writes, None
@@ -175,9 +210,10 @@ def _step() -> None:
 
 
 def _before_step(optimizer: object, *_: object) -> None:
-    first = 0
-    with suppress(TypeError):  # it may be unhashable
+    try:
         first = _optimizers.setdefault(optimizer, _writes)
+    except TypeError:  # it is unhashable
+        first = 0
     # An optimiser that is new since the last save may train something else, such as a probe within a validation.
     if _steps and first == _writes > 0:
         _tell("aside")
@@ -213,7 +249,7 @@ def _announce(kind: str, file: Any, source: Any = None) -> None:
         job = getattr(_thread, "job", None)
         for other in filter(None, [job, *_jobs]):
             other.tell()
-        answer = f"{os.getpid()}-{_clock()}-{next(_numbers)}"
+        answer = f"{_pid}-{_clock()}-{next(_numbers)}"
         text = "\0".join([answer, str(job.site if job else _site()), name, old_name, real])
         os.mkfifo(f"{_FOLDER}/{answer}")
         with open(os.open(f"{_FOLDER}/{answer}", os.O_RDONLY | os.O_NONBLOCK), "rb", 0) as reply:
@@ -266,7 +302,7 @@ def _tap(stream: Any) -> bool:
                 lines, unfinished = [*lines, unfinished], ""
             for line in lines:
                 if line.strip():
-                    _tell("line", line)
+                    _tell("line", line, getattr(_thread, "job", None))
         return write(text)
 
     # Schedulers should get each value at once.
@@ -325,10 +361,11 @@ def _adapt_optimizers(module: Any) -> None:
 
 
 def _begin_process() -> None:
-    global _steps
+    global _pid, _steps
+    _pid = os.getpid()
     # A forked child has the weights from the time of the fork, however late it first runs.
     _tell("start", str(os.getppid()))
-    _steps, _thread.job = 0, None
+    _steps, _thread.job, _thread.item = 0, None, None
     _jobs.clear()
 
 
@@ -343,7 +380,7 @@ def _install() -> None:
     after_import("torch.optim.optimizer", _adapt_optimizers)
     for keras in ("keras.src.callbacks.callback_list", "tf_keras.src.callbacks"):
         around(keras, "CallbackList.on_train_batch_begin", _after(_step))
-    around("torch.nn.modules.module", "Module.load_state_dict", _after(lambda: _tell("load")))
+    around("torch.nn.modules.module", "Module.load_state_dict", _after(_before_load))
     around("torch.serialization", "save", _save_natively)
     around("safetensors", "serialize_file", _save_natively)
     around("h5py", "File.__init__", _open_hdf5)
@@ -352,6 +389,8 @@ def _install() -> None:
     around("queue", "Queue._put", _put_item)
     around("queue", "Queue._get", _get_item)
     around("queue", "Queue.get", _await_item)
+    bonfire_messages.follow(_write_note, _read_note, _end_item)
+    around("multiprocessing.process", "BaseProcess._bootstrap", _run_child)
     if _EARLIER:
         __import__("bonfire_restored_paths").move_folders(_EARLIER, _WORK[0])
     sys.addaudithook(_on_audit)

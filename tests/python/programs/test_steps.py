@@ -13,8 +13,8 @@ from support.own_checkpoints import commands_in, write_optimizer, write_spec
 from support.paths import BONFIRE, ROOT
 
 # The weights are the number of steps, and the loss is their distance from 2.25. No script takes any time to train.
-HEAD = """import bonfire, json, os, queue, shutil, signal, sys, threading, time
-from concurrent.futures import ThreadPoolExecutor
+HEAD = """import bonfire, json, multiprocessing, os, queue, shutil, signal, sys, threading, time
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from torch.optim.optimizer import step
 w = 0
 def train():
@@ -23,6 +23,8 @@ def report(): print("loss", abs(w - 2.25))
 def save(weights=None, mode="w", name="last/a"):
     os.makedirs("last", exist_ok=True)
     with open(name, mode) as file: file.write(str(weights or w))
+def save_late(weights): time.sleep(0.1); save(weights)
+def start(kind, take, work=save_late): kind(target=lambda: [work(item) for item in iter(take, 0)]).start()
 """
 LOOP = "for _ in range(4): train(); "
 HABITS = {
@@ -37,9 +39,16 @@ HABITS = {
     "reuses a file": f"save()\n{LOOP}report(); os.rename('last/a', 'b'); save(name='b'); os.rename('b', 'last/a')",
     "pool": f"pool = ThreadPoolExecutor(1)\n{LOOP}report(); pool.submit(lambda w=w: (time.sleep(0.1), save(w)))",
     "fork": "for _ in range(2): train(); train(); report(); os.fork() or (save(), os._exit(0)); train(); os.wait()",
-    "queue": "q = queue.Queue()\n"
-    "threading.Thread(target=lambda: [(time.sleep(0.1), save(w)) for w in iter(q.get, 0)]).start()\n"
+    "queue": f"q = queue.Queue(); start(threading.Thread, q.get)\n{LOOP}report(); q.put(w)\nq.put(0)",
+    "file by file": "q = queue.Queue(); start(threading.Thread, q.get, lambda item: (time.sleep(0.2), save(*item)))\n"
+    f"{LOOP}report(); q.put([w]); q.put([w, 'w', 'last/b'])\nq.put(0)",
+    "process": "q = multiprocessing.Queue(); start(multiprocessing.Process, q.get)\n"
     f"{LOOP}report(); q.put(w)\nq.put(0)",
+    "pipe": "a, b = multiprocessing.Pipe(); start(multiprocessing.Process, b.recv)\n"
+    f"{LOOP}a.send(w); report()\na.send(0)",
+    "process executor": f"pool = ProcessPoolExecutor(1)\n{LOOP}report(); pool.submit(save_late, w)",
+    "process pool": "pool = multiprocessing.Pool(1)\n"
+    f"{LOOP}report(); pool.apply_async(save_late, [w])\npool.close(); pool.join()",
     "thread": "for _ in range(2): train(); train(); report(); save(); "
     "t = threading.Timer(0.2, save, [w, 'w', 'last/b']); t.start(); train(); t.join()",
     "stalled worker": f"{LOOP}os.system(f'kill -STOP {{os.getppid()}}; (sleep 0.2; kill -CONT {{os.getppid()}}) &'); "
@@ -74,7 +83,25 @@ def test_each_checkpoint_has_the_value_of_its_weights(tmp_path):
         assert best["value"] == 0.25, habit
         for one in (best, valued[-1]):
             losses = [abs(weights - 2.25) for weights in exported(tmp_path, one["checkpoint"])]
-            assert losses == [one["value"]] * (2 if habit == "thread" else 1), habit
+            assert losses == [one["value"]] * (2 if habit in ("thread", "file by file") else 1), habit
+
+
+def test_a_validation_in_the_background_belongs_to_the_save_of_its_job(tmp_path):
+    # The training waits for room in the queue, so each value comes between the same two steps as a later save.
+    script = f"""
+kind, module = (threading.Thread, queue) if "thread" in sys.argv[1] else (multiprocessing.Process, multiprocessing)
+tasks = [save, lambda weights: print("loss", abs(weights - 2.25))][:: 1 if "saves" in sys.argv[1] else -1]
+q = module.Queue(1); start(kind, q.get, lambda weights: [(time.sleep(0.1), task(weights)) for task in tasks])
+{LOOP}q.put(w)
+q.put(0)
+"""
+    cases = [f"{kind} {order} first" for kind in ("thread", "process") for order in ("saves", "reports")]
+    write_project(tmp_path, script, cases)
+    commands_in(tmp_path)("run", "tune.yaml", "--slots=4")
+    for number, case in enumerate(cases):
+        checkpoints = shown(tmp_path, f"last/{number}")["checkpoints"]
+        pairs = [(*exported(tmp_path, one["checkpoint"]), one["value"]) for one in checkpoints]
+        assert pairs == [(weights, abs(weights - 2.25)) for weights in range(1, 5)], case
 
 
 def test_saves_that_never_meet_a_value_are_stored_with_a_warning(tmp_path):

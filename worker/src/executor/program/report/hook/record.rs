@@ -44,7 +44,8 @@ pub enum Fact {
     Write(Write),
     JobRuns,
     JobEnds {
-        has_failed: bool,
+        /// It has failed, or further jobs may add to its save.
+        may_be_partial: bool,
     },
 }
 
@@ -83,9 +84,9 @@ impl Fact {
             "aside" => return Some(Fact::Aside),
             "load" => return Some(Fact::Load),
             "job" => return Some(Fact::JobRuns),
-            "done" | "error" => {
+            "done" | "partial" => {
                 return Some(Fact::JobEnds {
-                    has_failed: kind == "error",
+                    may_be_partial: kind == "partial",
                 });
             }
             "replace" => Change::Replace,

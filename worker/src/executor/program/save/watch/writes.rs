@@ -57,6 +57,8 @@ pub(super) struct Writes {
     sites: BTreeMap<i64, Duration>,
     /// The code that writes a further file, such as `best.pt`, ahead of the checkpoint.
     leading_sites: BTreeSet<i64>,
+    /// The last job that has printed a value during the training, and when it did.
+    validation: Option<((Process, u64), Duration)>,
 }
 
 impl Writes {
@@ -69,18 +71,36 @@ impl Writes {
     }
 
     /// Takes all records but those of writes.
-    pub fn add_record(&mut self, Record { author, fact, .. }: &Record) {
+    pub fn add_record(&mut self, Record { author, fact, time }: &Record) {
         let job = (author.process, author.job);
         match fact {
             Fact::Step => _ = self.steps.insert(author.process, author.steps),
             Fact::JobRuns => _ = self.jobs.insert(job, author.steps),
-            Fact::JobEnds { has_failed } => {
+            Fact::JobEnds { may_be_partial } => {
                 self.jobs.remove(&job);
                 for save in &mut self.open {
-                    save.may_grow |= save.jobs.remove(&job) && *has_failed;
+                    save.may_grow |= save.jobs.remove(&job) && *may_be_partial;
                 }
             }
+            Fact::Value { .. } if author.job > 0 && author.steps > 0 => {
+                self.validation = Some((job, *time));
+                self.move_to_validation();
+            }
             _ => {}
+        }
+    }
+
+    /// A job that saves and prints a value validates its own weights, while the training makes further steps. So steps cannot pair them.
+    fn move_to_validation(&mut self) {
+        let Some((job, time)) = self.validation else {
+            return;
+        };
+        for save in self.open.iter_mut().filter(|save| save.jobs.contains(&job)) {
+            save.moment = Moment {
+                start: time,
+                end: time,
+                known: None,
+            };
         }
     }
 
@@ -323,6 +343,7 @@ impl Writes {
         }
         save.checkpoints.insert(checkpoint.to_owned());
         save.paths.insert(path.clone());
+        self.move_to_validation();
     }
 
     /// The checkpoint to which a write adds.
