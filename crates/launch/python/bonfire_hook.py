@@ -33,11 +33,23 @@ with open(f"{_FOLDER}/plan", encoding="utf-8") as _plan:
 _pipe = os.open(f"{_FOLDER}/records", os.O_WRONLY | os.O_NONBLOCK)
 os.set_blocking(_pipe, True)
 _PIPE = os.fstat(_pipe)[1:3]  # its inode and device
-_clock, _numbers, _thread = time.time_ns, itertools.count(1), _local()
+_clock, _numbers = time.time_ns, itertools.count(1)
 _pid = _steps = _writes = _writes_at_step = 0
 _jobs: set[_Job] = set()
+_follows_parent = True
 # The number of writes at the first step of each optimiser.
 _optimizers: WeakKeyDictionary[object, int] = WeakKeyDictionary()
+
+
+class _Thread(_local):
+    job: _Job | None = None
+    # The queue and the job of the item that the thread works on, and the job to which the thread returns.
+    item: tuple[object, _Job, _Job | None] | None = None
+    # The job whose values the thread prints. A callback prints those of a job that has ended.
+    reports: _Job | None = None
+
+
+_thread = _Thread()
 
 
 def _tell(kind: str, text: str = "", job: _Job | None = None) -> bool:
@@ -93,7 +105,7 @@ class _Job:
 
 def _as_job(function: Any, is_daemon: bool) -> tuple[Any, Callable[[], None]]:
     """Returns the function to run on the other thread, and one to call if it never runs."""
-    parent = getattr(_thread, "job", None)
+    parent = _thread.job
     job, part = parent or _Job(), next(_numbers)
     # Daemons, such as those of data loaders, may run for ever. No save waits for a daemon that has not written to it.
     if not (is_daemon and parent):
@@ -104,7 +116,7 @@ def _as_job(function: Any, is_daemon: bool) -> tuple[Any, Callable[[], None]]:
             job.tell()
 
     def run(*arguments: Any, **options: Any) -> Any:
-        _thread.job = job
+        _thread.job, _thread.reports = job, None if is_daemon else job
         try:
             return function(*arguments, **options)
         except BaseException:
@@ -141,7 +153,7 @@ def _submit(*arguments: Any, **options: Any) -> Any:
 def _put_item(put: Any, queue: Any, item: Any) -> None:
     """One thread may take all saves from a queue. Each item that the training puts there is a job of its own."""
     put(queue, item)
-    job = _Job() if _steps and not getattr(_thread, "job", None) else None
+    job = _Job() if _steps and not _thread.job else None
     jobs = vars(queue).setdefault("_bonfire_jobs", deque())
     jobs.append(job)
     while len(jobs) > len(queue.queue):  # the script has cleared the queue
@@ -151,35 +163,37 @@ def _put_item(put: Any, queue: Any, item: Any) -> None:
 def _get_item(get: Any, queue: Any) -> Any:
     jobs = vars(queue).get("_bonfire_jobs")
     job = jobs.popleft() if jobs and len(jobs) == len(queue.queue) else None
-    if job and getattr(_thread, "job", None):
+    if job and _thread.job:
         _begin_item(queue, job)
     return get(queue)
 
 
 def _write_note() -> str:
     """Likewise, one child process may do all saves. Each message that the training sends there is a job of its own."""
-    if not _steps:
-        return ""
-    job = getattr(_thread, "job", None) or _Job()
-    return f"{job.pid} {next(_numbers)} {job.steps} {job.time} {job.site}"
+    job = _thread.job or (_Job() if _steps else None)
+    return f"{job.pid} {next(_numbers)} {job.steps} {job.time} {job.site}" if job and job.steps else ""
 
 
 def _read_note(channel: object, note: str) -> None:
-    if not _steps:
-        _begin_item(channel, _Job(note))
+    job, parent = _Job(note) if note else None, sys.modules["multiprocessing"].parent_process()
+    if _steps:
+        # A child replies. The training thread gets replies from its data loader, but prints its own values.
+        _thread.reports = job if job and job.pid == _pid and _thread.job else None
+    elif job and parent and job.pid == parent.pid and _follows_parent:
+        _begin_item(channel, job)
 
 
 def _begin_item(queue: object, job: _Job) -> None:
     _end_item()
     job.parts.add(0)
     job.may_be_partial = True  # each file of a checkpoint may be an item
-    _thread.job, _thread.item = job, (queue, job, getattr(_thread, "job", None))
+    _thread.job, _thread.reports, _thread.item = job, job, (queue, job, _thread.job)
 
 
 def _end_item(queue: Any = None) -> None:
-    source, job, outer = getattr(_thread, "item", None) or (None, None, None)
+    source, job, outer = _thread.item or (None, None, None)
     if job and (queue is None or queue is source):
-        _thread.job, _thread.item = _thread.job and outer, None
+        _thread.job, _thread.reports, _thread.item = _thread.job and outer, None, None
         job.end(0)
 
 
@@ -196,16 +210,18 @@ def _run_child(run: Any, *arguments: Any, **options: Any) -> Any:
 
 
 def _before_load() -> None:
+    global _follows_parent
     _tell("load")
-    # A child that loads the weights of a message may validate them. Its values then come at any later step.
-    job = getattr(_thread, "job", None)
-    if job and job.pid != _pid:
-        _end_item()
+    # A child that loads weights validates them. If it logs or returns the values, steps would give them to later saves.
+    if _thread.job and _thread.job.pid != _pid:
+        _follows_parent = False
+        if not _thread.job.is_told:
+            _end_item()
 
 
 def _step() -> None:
     global _steps, _writes_at_step
-    _steps, _writes_at_step, _thread.job = _steps + 1, _writes, None
+    _steps, _writes_at_step, _thread.job, _thread.reports = _steps + 1, _writes, None, None
     _tell("step")
 
 
@@ -246,7 +262,7 @@ def _announce(kind: str, file: Any, source: Any = None) -> None:
         if not (name or old_name or (is_in_place and os.stat(real).st_nlink > 1)):
             return
         _writes += 1
-        job = getattr(_thread, "job", None)
+        job = _thread.job
         for other in filter(None, [job, *_jobs]):
             other.tell()
         answer = f"{_pid}-{_clock()}-{next(_numbers)}"
@@ -302,7 +318,7 @@ def _tap(stream: Any) -> bool:
                 lines, unfinished = [*lines, unfinished], ""
             for line in lines:
                 if line.strip():
-                    _tell("line", line, getattr(_thread, "job", None))
+                    _tell("line", line, _thread.reports)
         return write(text)
 
     # Schedulers should get each value at once.
@@ -365,7 +381,8 @@ def _begin_process() -> None:
     _pid = os.getpid()
     # A forked child has the weights from the time of the fork, however late it first runs.
     _tell("start", str(os.getppid()))
-    _steps, _thread.job, _thread.item = 0, None, None
+    _steps = 0
+    vars(_thread).clear()
     _jobs.clear()
 
 

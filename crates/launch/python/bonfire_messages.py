@@ -1,4 +1,4 @@
-"""Sends a note along with the messages of multiprocessing, from a process to its children.
+"""Sends a note along with the messages of multiprocessing.
 
 The note follows the end of the pickle, so a receiver without this module ignores the note.
 """
@@ -6,7 +6,6 @@ The note follows the end of the pickle, so a receiver without this module ignore
 from __future__ import annotations
 
 import io
-import os
 import sys
 from _thread import _local
 from collections import deque
@@ -54,7 +53,7 @@ def follow(
             note, buffer = _thread.sent if hasattr(_thread, "sent") else write_note(), io.BytesIO()
             pickler(buffer, protocol).dump(obj)
             if note:
-                buffer.write(f"{note} from {os.getpid()}".rjust(_NOTE_BYTES).encode())
+                buffer.write(f"{note}!".rjust(_NOTE_BYTES).encode())
             return buffer.getbuffer()
 
         def loads(data: Any, **options: Any) -> Any:
@@ -68,11 +67,9 @@ def follow(
         on_wait(channel)
         _thread.tail = b""
         result = call(channel, *arguments, **options)
-        note, _, sender = _thread.tail.rpartition(b" from ")
-        parent = sys.modules["multiprocessing"].parent_process()
-        # A message without a note ends with the dot of its pickle.
-        if parent and sender == b"%d" % parent.pid:
-            read_note(channel, note.decode())
+        if _thread.tail:
+            # A message without a note ends with the dot of its pickle.
+            read_note(channel, _thread.tail[:-1].decode() if _thread.tail.endswith(b"!") else "")
         return result
 
     after_import("multiprocessing.reduction", adapt_pickler)

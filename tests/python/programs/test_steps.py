@@ -86,22 +86,32 @@ def test_each_checkpoint_has_the_value_of_its_weights(tmp_path):
             assert losses == [one["value"]] * (2 if habit in ("thread", "file by file") else 1), habit
 
 
-def test_a_validation_in_the_background_belongs_to_the_save_of_its_job(tmp_path):
-    # The training waits for room in the queue, so each value comes between the same two steps as a later save.
-    script = f"""
-kind, module = (threading.Thread, queue) if "thread" in sys.argv[1] else (multiprocessing.Process, multiprocessing)
-tasks = [save, lambda weights: print("loss", abs(weights - 2.25))][:: 1 if "saves" in sys.argv[1] else -1]
-q = module.Queue(1); start(kind, q.get, lambda weights: [(time.sleep(0.1), task(weights)) for task in tasks])
-{LOOP}q.put(w)
-q.put(0)
+def test_a_validation_in_the_background_belongs_to_the_weights_of_its_job(tmp_path):
+    head = """
+def validate(weights): time.sleep(0.1); print("loss", abs(weights - 2.25))
+def work(weights): save_late(weights); time.sleep(0.2); return weights
 """
-    cases = [f"{kind} {order} first" for kind in ("thread", "process") for order in ("saves", "reports")]
-    write_project(tmp_path, script, cases)
-    commands_in(tmp_path)("run", "tune.yaml", "--slots=4")
-    for number, case in enumerate(cases):
+    # The training waits for room in these queues, so each value comes between the same two steps as a later save.
+    habits = [
+        f"q = {module}.Queue(1); start({kind}, q.get, lambda w: ({tasks}))\n{LOOP}q.put(w)\nq.put(0)"
+        for module, kind in [("queue", "threading.Thread"), ("multiprocessing", "multiprocessing.Process")]
+        for tasks in ("save(w), validate(w)", "validate(w), save(w)")
+    ]
+    habits += [
+        f"pool = {kind}(1)\n{LOOP}pool.submit(work, w).add_done_callback(lambda done: validate(done.result()))"
+        for kind in ("ThreadPoolExecutor", "ProcessPoolExecutor")
+    ]
+    habits += [
+        f"pool = multiprocessing.Pool(1)\n{LOOP}pool.apply_async(work, [w], {{}}, validate)\npool.close(); pool.join()"
+    ]
+    write_project(tmp_path, f"{head}exec({habits!r}[int(sys.argv[1])])", range(len(habits)))
+    assert "checkpoint-order" not in warnings_of(tmp_path, "run", "tune.yaml", "--slots=4")
+    for number, habit in enumerate(habits):
         checkpoints = shown(tmp_path, f"last/{number}")["checkpoints"]
         pairs = [(*exported(tmp_path, one["checkpoint"]), one["value"]) for one in checkpoints]
-        assert pairs == [(weights, abs(weights - 2.25)) for weights in range(1, 5)], case
+        if "pool" in habit and pairs[0] == (1, None):
+            del pairs[0]  # until the first callback, nothing shows that a value follows the end of a job
+        assert (2, 0.25) in pairs and all(value == abs(weights - 2.25) for weights, value in pairs), (habit, pairs)
 
 
 def test_saves_that_never_meet_a_value_are_stored_with_a_warning(tmp_path):
@@ -142,6 +152,21 @@ train(); report(); time.sleep(600)
     scheduler = "search.scheduler={kind: asha, min: 1, max: 2, eta: 2, pause: true}"
     commands_in(tmp_path)("run", "tune.yaml", "--set", scheduler)
     assert exported(tmp_path, "last/0") == [1, 1]
+
+
+def test_a_rung_waits_for_its_save_in_a_queue(tmp_path):
+    script = f"""
+if bonfire.resume: sys.exit()
+q = multiprocessing.Queue(); start(multiprocessing.Process, q.get, lambda item: (time.sleep(0.5), save(*item)))
+def wait():
+    while not os.path.exists("last/a"): time.sleep(0.01)
+{LOOP}report(); q.put([w]); q.put([w, "w", "last/b"]); wait()
+time.sleep(600)
+"""
+    write_project(tmp_path, script)
+    scheduler = "search.scheduler={kind: asha, min: 2, max: 4, eta: 2, pause: true}"
+    commands_in(tmp_path)("run", "tune.yaml", "--set", scheduler)
+    assert exported(tmp_path, "last/0") == [2, 2]
 
 
 def test_a_script_finds_the_restored_checkpoint_by_its_time(tmp_path):

@@ -236,6 +236,7 @@ impl Run<'_> {
             is_in_background,
             last_write,
         } = self.checkpoint_activity();
+        let is_pending = is_pending || (is_in_background && self.is_past_rung());
         let needs_look = stop.save && (is_pending || stop.depends_on_writing());
         Facts {
             last_write: needs_look

@@ -90,7 +90,7 @@ enum Event {
 pub struct Activity {
     /// Whether it has begun one that is not known to be complete.
     pub is_pending: bool,
-    /// Whether a job is still writing one that is not from after the rung.
+    /// Whether its saves in the background have not passed the rung. The save of the rung may then still wait in a queue.
     pub is_in_background: bool,
     /// When it was last seen to write that, or was expected to go on with it.
     pub last_write: Option<Instant>,
@@ -425,15 +425,14 @@ impl Watch {
         let mut shown = self.activity.lock().unwrap_or_else(PoisonError::into_inner);
         shown.is_pending = self.progress.pending().is_some() || self.told().is_some();
         let values = &self.progress.timeline.values;
-        let is_wanted = |told: Told| {
+        let is_wanted = |start| {
             values
                 .iter()
-                .rfind(|value| value.time <= told.moment.start)
+                .rfind(|value| value.time <= start)
                 .is_none_or(|value| !value.is_after_rung)
         };
-        shown.is_in_background = self
-            .told()
-            .is_some_and(|told| told.is_unfinished && is_wanted(told));
+        shown.is_in_background =
+            !self.is_polling && self.writes.background_start().is_some_and(is_wanted);
         shown.last_write = is_writing.then(Instant::now).or(shown.last_write);
     }
 

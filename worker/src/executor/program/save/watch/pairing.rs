@@ -116,7 +116,9 @@ impl<'a> Case<'a> {
     fn by_steps(&self, steps: u64, site: i64) -> Option<Pair> {
         let (timeline, start) = (self.timeline, self.save.start);
         let next_step = timeline.time_of_step(steps + 1);
-        if next_step.is_some_and(|time| self.horizon < time) {
+        if next_step.is_some_and(|time| self.horizon < time)
+            || timeline.lacks_value_of_job(steps, self.horizon)
+        {
             return None;
         }
         let mut values = timeline.values_after(steps);

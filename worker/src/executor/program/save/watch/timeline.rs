@@ -1,6 +1,6 @@
 //! The steps, values and saves of a program in their order. `pairing.rs` reads them. No I/O. All times are counted from 1970.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::pairing::{Pair, Place};
@@ -54,6 +54,8 @@ pub(super) struct Timeline {
     pub reports: Times,
     /// Printed values that the output has not shown yet, and whether each is in a bar.
     awaited: VecDeque<(Duration, bool)>,
+    /// For the times of values that a job has printed: the steps of its weights. The training may be far ahead.
+    of_jobs: BTreeMap<Duration, u64>,
     /// All that the program had delivered at this time has been added.
     pub read_until: Duration,
     /// The last save that has its place, and the last save with a value.
@@ -113,6 +115,12 @@ impl Timeline {
             Fact::Value { is_in_bar, .. } => {
                 self.reports.add(*time);
                 push(&mut self.awaited, (*time, *is_in_bar), VALUES_MAX);
+                if author.job > 0 && author.steps > 0 {
+                    self.of_jobs.insert(*time, author.steps);
+                }
+                if self.of_jobs.len() > VALUES_MAX {
+                    self.of_jobs.pop_first();
+                }
             }
             _ => {}
         }
@@ -167,18 +175,29 @@ impl Timeline {
         )
     }
 
-    /// The values between this step and the next one.
+    /// The values of the weights between this step and the next one.
     pub fn values_after(&self, steps: u64) -> Vec<&Evaluation> {
         let start = self
             .time_of_step(steps)
             .filter(|_| steps > 0)
             .unwrap_or_default();
         let times = start..self.time_of_step(steps + 1).unwrap_or(Duration::MAX);
-        Vec::from_iter(
-            self.values
-                .iter()
-                .filter(|value| times.contains(&value.time)),
-        )
+        let is_own = |value: &&Evaluation| match self.of_jobs.get(&value.time) {
+            Some(own) => *own == steps,
+            None => times.contains(&value.time),
+        };
+        Vec::from_iter(self.values.iter().filter(is_own))
+    }
+
+    /// Whether a job has printed a value of these weights that is not read yet.
+    pub fn lacks_value_of_job(&self, steps: u64, horizon: Duration) -> bool {
+        self.of_jobs.range(horizon..).any(|(_, own)| *own == steps)
+    }
+
+    /// Whether the values come from jobs, and have not reached these weights. `None` before the first value.
+    pub fn validates_behind(&self, steps: u64) -> Option<bool> {
+        let own = self.of_jobs.get(&self.values.back()?.time);
+        Some(own.is_some_and(|own| *own < steps))
     }
 
     /// The time up to which no value is missing. `Duration::MAX` after the program's end.

@@ -50,6 +50,7 @@ pub(super) struct Writes {
     /// There are several while a save in the background overlaps the next one.
     open: VecDeque<Save>,
     last_start: Duration,
+    is_last_in_background: bool,
     /// The steps of the processes that train, and of the running jobs at their start.
     steps: BTreeMap<Process, u64>,
     jobs: BTreeMap<(Process, u64), u64>,
@@ -57,8 +58,6 @@ pub(super) struct Writes {
     sites: BTreeMap<i64, Duration>,
     /// The code that writes a further file, such as `best.pt`, ahead of the checkpoint.
     leading_sites: BTreeSet<i64>,
-    /// The last job that has printed a value during the training, and when it did.
-    validation: Option<((Process, u64), Duration)>,
 }
 
 impl Writes {
@@ -71,7 +70,7 @@ impl Writes {
     }
 
     /// Takes all records but those of writes.
-    pub fn add_record(&mut self, Record { author, fact, time }: &Record) {
+    pub fn add_record(&mut self, Record { author, fact, .. }: &Record) {
         let job = (author.process, author.job);
         match fact {
             Fact::Step => _ = self.steps.insert(author.process, author.steps),
@@ -82,25 +81,7 @@ impl Writes {
                     save.may_grow |= save.jobs.remove(&job) && *may_be_partial;
                 }
             }
-            Fact::Value { .. } if author.job > 0 && author.steps > 0 => {
-                self.validation = Some((job, *time));
-                self.move_to_validation();
-            }
             _ => {}
-        }
-    }
-
-    /// A job that saves and prints a value validates its own weights, while the training makes further steps. So steps cannot pair them.
-    fn move_to_validation(&mut self) {
-        let Some((job, time)) = self.validation else {
-            return;
-        };
-        for save in self.open.iter_mut().filter(|save| save.jobs.contains(&job)) {
-            save.moment = Moment {
-                start: time,
-                end: time,
-                known: None,
-            };
         }
     }
 
@@ -118,6 +99,13 @@ impl Writes {
                 && writers.all(|(process, own)| self.steps.get(process) > Some(&own.0)),
             is_over: save.is_over,
         })
+    }
+
+    /// How far a script that saves in the background has got: the start of its oldest open save, or of its last save.
+    pub fn background_start(&self) -> Option<Duration> {
+        let oldest = self.oldest();
+        (self.is_last_in_background || oldest.is_some_and(|told| told.is_unfinished))
+            .then(|| oldest.map_or(self.last_start, |told| told.moment.start))
     }
 
     pub fn remove_oldest(&mut self) {
@@ -290,7 +278,7 @@ impl Writes {
                 moment,
                 ..Save::default()
             });
-            self.last_start = start;
+            (self.last_start, self.is_last_in_background) = (start, is_background);
         }
         let Some(save) = own
             .or(self.open.len().checked_sub(1))
@@ -343,7 +331,6 @@ impl Writes {
         }
         save.checkpoints.insert(checkpoint.to_owned());
         save.paths.insert(path.clone());
-        self.move_to_validation();
     }
 
     /// The checkpoint to which a write adds.

@@ -47,6 +47,18 @@ impl Progress {
             .get(1)
             .map(|next| next.moment)
             .or_else(|| self.moment());
+        // A save waits for a validation in the background, but only until the next save is complete, since not each save has one.
+        // Before the first value, a saver that is already at the next save may be just ahead of the callback that prints.
+        let is_early = |(steps, _)| {
+            steps > 0
+                && self
+                    .timeline
+                    .validates_behind(steps)
+                    .unwrap_or(next.is_some())
+        };
+        if self.ended.len() == 1 && now < Duration::MAX && moment.known.is_some_and(is_early) {
+            return None;
+        }
         let found = pair(&self.timeline, moment, next, now)?;
         if overwritten.is_some_and(|time| self.timeline.horizon(now) < time) {
             return None;
