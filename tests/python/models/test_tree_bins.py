@@ -141,6 +141,7 @@ def test_the_export_has_no_setting_that_a_released_server_would_refuse(tmp_path,
     assert json.loads(run("trial", "show", "best", "-o", "json"))["spec"]["train"]["small_categories"]
     run("checkpoint", "export", "best", "a.safetensors")
     assert "small_categories" not in (tmp_path / "a.json").read_text()
+    assert "offsets" not in (tmp_path / "a.json").read_text()
     if asks_release:
         run("predict", "a.safetensors", "rows.csv", "new.csv")
         run("predict", "a.safetensors", "rows.csv", "old.csv", binary=RELEASED)

@@ -24,6 +24,10 @@ fn without_chosen_settings(mut spec: Value) -> Value {
     if let Some(train) = spec.get_mut("train").and_then(Value::as_object_mut) {
         train.retain(|key, _| !["rows_version", "small_categories"].contains(&key.as_str()));
     }
+    // Version 0.2.0 refuses this key even when it has its default.
+    if let Some(data) = spec.get_mut("data").and_then(Value::as_object_mut) {
+        data.retain(|key, value| key != "offsets" || *value != json!([]));
+    }
     spec
 }
 
