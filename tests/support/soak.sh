@@ -2,6 +2,7 @@
 CARGO_TARGET_DIR="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 export CARGO_TARGET_DIR
 export BONFIRE_TEST_SECONDS="${BONFIRE_TEST_SECONDS:-0}" # these tests take as long as their settings say
+export NEXTEST_PROFILE=soak
 
 # Builds the binary, unless BONFIRE_BIN names one.
 use_binary() {
