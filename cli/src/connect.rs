@@ -156,7 +156,10 @@ impl Link {
             Location::Directory(_) if self.local().is_some() => {
                 return Err(Error::failed("the coordinator in this process ended"));
             }
-            Location::Directory(data) if may_open && Owner::of(data) != Owner::Fleet => {
+            // A fleet that was stopped has removed its mark, but could not restart while this process holds the directory.
+            Location::Directory(data)
+                if may_open && ![self.owner, Owner::of(data)].contains(&Owner::Fleet) =>
+            {
                 (self.client.fleet, self.local) = connect_or_start(data, self.only_reads).await?;
             }
             Location::Directory(data) => {
@@ -220,7 +223,7 @@ impl Link {
     pub async fn lacks_workers(&self) -> Result<bool, Error> {
         match &self.location {
             _ if self.local().is_some() => Ok(true),
-            Location::Directory(data) if !has_workers(data) => {
+            Location::Directory(data) if self.owner != Owner::Fleet && !has_workers(data) => {
                 let fleet: FleetDocument = documents::get(&self.fleet, documents::FLEET).await?;
                 Ok(!fleet.workers.iter().any(|worker| worker.state == "ready"))
             }

@@ -268,7 +268,7 @@ impl LocalCoordinator {
     pub async fn wait(self) -> Result<(), Error> {
         let file = self.data().join(WILL_RESTART);
         let ended = self.running.join().await;
-        // Other commands wait for a restart only if the process was killed.
+        // The mark only stays if the process was killed.
         let _ = std::fs::remove_file(file);
         ended.map_err(|error| match error {
             RunError::NotInJoinList | RunError::NamedTwice(..) => Error::invalid(error.to_string()),
