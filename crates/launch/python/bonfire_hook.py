@@ -36,7 +36,7 @@ _PIPE = os.fstat(_pipe)[1:3]  # its inode and device
 _clock, _numbers = time.time_ns, itertools.count(1)
 _pid = _steps = _writes = _writes_at_step = 0
 _jobs: set[_Job] = set()
-_follows_parent = True
+_fork: _Job | None = None
 # The number of writes at the first step of each optimiser.
 _optimizers: WeakKeyDictionary[object, int] = WeakKeyDictionary()
 
@@ -179,7 +179,7 @@ def _read_note(channel: object, note: str) -> None:
     if _steps:
         # A child replies. The training thread gets replies from its data loader, but prints its own values.
         _thread.reports = job if job and job.pid == _pid and _thread.job else None
-    elif job and parent and job.pid == parent.pid and _follows_parent:
+    elif job and parent and job.pid == parent.pid:
         _begin_item(channel, job)
 
 
@@ -209,14 +209,16 @@ def _run_child(run: Any, *arguments: Any, **options: Any) -> Any:
         _end_item()
 
 
+def _before_eval() -> None:
+    """Reports a validation outside the training thread. Its values may come when the training has newer weights."""
+    is_traced = getattr(sys.modules.get("torch.compiler"), "is_compiling", bool)()
+    if not is_traced and (_thread.job or not _steps):
+        _tell("validation", job=_thread.job or _fork)
+
+
 def _before_load() -> None:
-    global _follows_parent
     _tell("load")
-    # A child that loads weights validates them. If it logs or returns the values, steps would give them to later saves.
-    if _thread.job and _thread.job.pid != _pid:
-        _follows_parent = False
-        if not _thread.job.is_told:
-            _end_item()
+    _before_eval()
 
 
 def _step() -> None:
@@ -377,7 +379,8 @@ def _adapt_optimizers(module: Any) -> None:
 
 
 def _begin_process() -> None:
-    global _pid, _steps
+    global _fork, _pid, _steps
+    _fork = _Job() if _steps else None
     _pid = os.getpid()
     # A forked child has the weights from the time of the fork, however late it first runs.
     _tell("start", str(os.getppid()))
@@ -398,6 +401,7 @@ def _install() -> None:
     for keras in ("keras.src.callbacks.callback_list", "tf_keras.src.callbacks"):
         around(keras, "CallbackList.on_train_batch_begin", _after(_step))
     around("torch.nn.modules.module", "Module.load_state_dict", _after(_before_load))
+    around("torch.nn.modules.module", "Module.eval", _after(_before_eval))
     around("torch.serialization", "save", _save_natively)
     around("safetensors", "serialize_file", _save_natively)
     around("h5py", "File.__init__", _open_hdf5)

@@ -114,6 +114,45 @@ def work(weights): save_late(weights); time.sleep(0.2); return weights
         assert (2, 0.25) in pairs and all(value == abs(weights - 2.25) for weights, value in pairs), (habit, pairs)
 
 
+def test_the_best_weights_survive_a_validation_that_reports_one_epoch_later(tmp_path):
+    script = """
+from torch.nn.modules.module import Module
+kind, call, reporter = sys.argv[1].split()
+begun, go = multiprocessing.Semaphore(0), multiprocessing.Semaphore(0)
+def show(loss): print("loss", loss)
+def validate(weights):
+    getattr(Module(), call)(); begun.release(); go.acquire(); loss = abs(weights - 2.25)
+    {"prints": show, "logs": lambda loss: bonfire.log(loss=loss), "returns": id}[reporter](loss)
+    return loss
+def fork(*task): child = multiprocessing.Process(target=task[0], args=task[1:]); child.start(); return child
+submit = {"thread": ThreadPoolExecutor(1).submit, "process": ProcessPoolExecutor(1).submit, "fork": fork}[kind]
+def finish(task):
+    go.release(); loss = task.join() if kind == "fork" else task.result()
+    if reporter == "returns": show(loss)
+for _ in range(6):
+    train(); save(); w > 1 and finish(task); task = submit(validate, w); begun.acquire()
+finish(task)
+"""
+    habits = [
+        f"{kind} {call} {reporter}"
+        for kind, call in [("thread", "eval"), ("process", "load_state_dict"), ("fork", "eval")]
+        for reporter in ("prints", "logs", "returns")
+        if (kind, reporter) != ("fork", "returns")
+    ]
+    write_project(tmp_path, script, habits, checkpoint={"files": "last"})
+    (tmp_path / "torch/nn/modules").mkdir(parents=True)
+    (tmp_path / "torch/nn/modules/module.py").write_text("class Module: eval = load_state_dict = lambda self: self")
+    assert "checkpoint-order" in warnings_of(tmp_path, "run", "tune.yaml", "--slots=4")
+    bonfire = commands_in(tmp_path)
+    for number, habit in enumerate(habits):
+        folder = tmp_path / str(number)
+        bonfire("checkpoint", "export", f"last/{number}", folder, "--best")
+        # Only the line that a pool's task prints is known to belong to the task's weights.
+        if ("prints" not in habit or "fork" in habit) and (folder / "a").read_text() != "2":
+            bonfire("trial", "artifact", "get", f"last/{number}", "possibly-best", folder / "rivals")
+        assert "2" in [file.read_text() for file in folder.rglob("a")], habit
+
+
 def test_saves_that_never_meet_a_value_are_stored_with_a_warning(tmp_path):
     write_project(tmp_path, "for _ in range(12): train(); report() if w % 4 else save()")
     assert "checkpoint-order" in warnings_of(tmp_path, "run", "tune.yaml")

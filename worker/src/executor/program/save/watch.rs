@@ -303,7 +303,8 @@ impl Watch {
         let mut next_look = Instant::now();
         loop {
             match events.recv_timeout(next_look.saturating_duration_since(Instant::now())) {
-                Ok(Event::Evaluated(evaluation)) => {
+                Ok(Event::Evaluated(mut evaluation)) => {
+                    evaluation.may_be_late |= self.progress.timeline.may_lag(evaluation.time);
                     self.rivals.add_evaluation(evaluation);
                     self.progress.add_evaluation(evaluation);
                 }

@@ -34,6 +34,9 @@ pub enum Fact {
     Aside,
     /// A model gets other weights.
     Load,
+    /// A thread or process that does not train prepares a model for an evaluation.
+    Validation,
+
     /// A printed value of the objective, which the output has not shown yet.
     Value {
         number: Option<f64>,
@@ -83,6 +86,7 @@ impl Fact {
         let change = match kind {
             "aside" => return Some(Fact::Aside),
             "load" => return Some(Fact::Load),
+            "validation" => return Some(Fact::Validation),
             "job" => return Some(Fact::JobRuns),
             "done" | "partial" => {
                 return Some(Fact::JobEnds {

@@ -19,7 +19,7 @@ const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Evaluation {
     pub time: Duration,
-    /// Whether `time` only says when the line was read.
+    /// Whether `time` only says when the line was read, or when a validation in the background has ended.
     pub may_be_late: bool,
     pub position: Position,
     /// `None` if it is not finite.
@@ -56,6 +56,7 @@ pub(super) struct Timeline {
     awaited: VecDeque<(Duration, bool)>,
     /// For the times of values that a job has printed: the steps of its weights. The training may be far ahead.
     of_jobs: BTreeMap<Duration, u64>,
+    validates_in_background: bool,
     /// All that the program had delivered at this time has been added.
     pub read_until: Duration,
     /// The last save that has its place, and the last save with a value.
@@ -111,6 +112,12 @@ impl Timeline {
             _ if author.process.0 > 0 => {}
             Fact::Aside => self.asides.add(*time),
             Fact::Load => self.loads.add(*time),
+            // The training has handed weights to a job, or has gone on since another process began. A process that the training
+            // waits for, and the training's own set-up before its first step, are neither.
+            Fact::Validation => {
+                self.validates_in_background |=
+                    (author.job > 0 && author.steps > 0) || author.steps < self.step_count();
+            }
             Fact::Report => self.reports.add(*time),
             Fact::Value { is_in_bar, .. } => {
                 self.reports.add(*time);
@@ -187,6 +194,11 @@ impl Timeline {
             None => times.contains(&value.time),
         };
         Vec::from_iter(self.values.iter().filter(is_own))
+    }
+
+    /// Whether the value of this time may be of older weights than the training had then, and it is unknown of which.
+    pub fn may_lag(&self, time: Duration) -> bool {
+        self.validates_in_background && !self.of_jobs.contains_key(&time)
     }
 
     /// Whether a job has printed a value of these weights that is not read yet.
