@@ -17,6 +17,8 @@ DOCS = ROOT / "docs"
 # Code is matched first, so that a call such as `layers[0](x)` stays as it is. A URL has a colon, and does not match.
 CODE_OR_LINK = re.compile(r"(`+).*?\1|\]\((?P<path>[^():#\s]+)(?=[#)])", re.DOTALL)
 NOT_IN_SEARCH = "---\nsearch: { exclude: true }\n---\n"
+# Most searches come from users, so the pages for contributors rank below the users' pages.
+LOW_IN_SEARCH = "---\nsearch: { boost: 0.01 }\n---\n"
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -31,6 +33,8 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     sources = [DOCS / file.src_uri for file in files.documentation_pages()]
     for source in sources:  # the list grows by the targets of links
         text, targets = rewrite_links(markdown_of(source), source)
+        if source.suffix == ".md" and (not is_in_manual(source) or source.is_relative_to(DOCS / "contributing")):
+            text = LOW_IN_SEARCH + text
         if file := files.get_file_from_path(page_of(source)):
             file.content_string = text
         else:
