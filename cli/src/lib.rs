@@ -59,7 +59,7 @@ pub fn main() -> ExitCode {
         Ok(exit) => ExitCode::from(exit.code()),
         Err(failure) => {
             let exit = Exit::from(failure.kind);
-            output::error(&failure.with_flags(&connect::flags(&cli.global)));
+            output::error(&failure.hint_list().with_flags(&connect::flags(&cli.global)));
             ExitCode::from(exit.code())
         }
     }

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::args::{Global, SetAside};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
-use crate::output::{is_json, note, print_result, warn, warn_always};
+use crate::output::{hint, is_json, note, print_result, warn, warn_always};
 
 /// Time between two checks whether a worker still has trials.
 const WAIT_PAUSE: Duration = Duration::from_millis(250);
@@ -60,9 +60,18 @@ pub async fn set_aside(
         (false, false) => "is closed: running trials finish, and no new ones start",
         (false, true) => "is closed, and runs no trials",
     };
-    print_result(&json!({ "worker": name }), || {
+    let outcome = print_result(&json!({ "worker": name }), || {
         format!("{} {state}", target.name(&name))
-    })
+    });
+    let gpu = target
+        .gpu
+        .map_or_else(String::new, |gpu| format!(" --gpu {}", text::quoted(gpu)));
+    hint(&format!(
+        "to undo that: bonfire fleet resume {}{gpu}{}",
+        text::quoted(&name),
+        link.flags()
+    ));
+    outcome
 }
 
 pub async fn resume(global: &Global, target: Target<'_>) -> Outcome {

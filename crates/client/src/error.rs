@@ -109,6 +109,20 @@ impl Error {
         self
     }
 
+    /// If a name is unknown, adds the command that lists the known names. Coordinators send only the text of that error.
+    #[must_use]
+    pub fn hint_list(self) -> Error {
+        let kind = self.text.split_once(" is named ").map(|(start, _)| start);
+        let list = match kind {
+            Some("no sweep") => "sweep list",
+            Some("no trial") => "trial list SWEEP",
+            Some("no worker") => "fleet list",
+            Some("no dataset") => "dataset list",
+            _ => return self,
+        };
+        self.hint_command(format!("list the names with bonfire {list}"))
+    }
+
     /// Adds lines before the error.
     #[must_use]
     pub fn details(mut self, lines: String) -> Error {
@@ -215,6 +229,18 @@ mod tests {
     #[track_caller]
     fn check(failure: &Error, expected: &str) {
         assert_eq!(failure.to_string(), expected);
+    }
+
+    #[test]
+    fn an_unknown_name_leads_to_its_list() {
+        check(
+            &Error::not_found("no worker is named x").hint_list(),
+            "error: no worker is named x\n  next: list the names with bonfire fleet list",
+        );
+        check(
+            &Error::invalid("no column is named x").hint_list(),
+            "error: no column is named x",
+        );
     }
 
     #[test]

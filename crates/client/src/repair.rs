@@ -41,7 +41,7 @@ pub fn describe_loss(one: &UnsavedDocument) -> String {
             "{trial} loses its work since {time} UTC, unless it saves when it is told to stop"
         ),
         false => format!(
-            "{trial} has no checkpoint: unless it saves when it is told to stop, it loses all its work since {time}  UTC"
+            "{trial} has no checkpoint: unless it saves when it is told to stop, it loses all its work since {time} UTC"
         ),
     }
 }

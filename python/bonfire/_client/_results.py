@@ -350,6 +350,8 @@ class Sweep:
         first = f"\n\n{self._describe_failure(failed[0])}" if failed else ""
         if document["state"] not in expected:
             message = f"{self.name} is {document['state']}: {document['reason']}{first}"
+            if "objective: value; it reported" in message:
+                message += '\n\nTo choose a metric, pass goal={"NAME": "minimize"}.'
             raise TrialError(message, self) if failed else RuntimeError(message)
         if failed:
             count = f"{len(failed)} of {len(trials)}"

@@ -58,7 +58,7 @@ class Rules:
             self.cloudpickle = importlib.import_module("cloudpickle.cloudpickle")
         except ImportError:
             raise ImportError(
-                "bonfire.tune needs cloudpickle: pip install 'bonfire-train[tune]'"
+                "bonfire.tune needs cloudpickle: pip install cloudpickle"
             ) from None
         self.base = self.cloudpickle.Pickler(io.BytesIO(), protocol=5)
         self.by_value = by_value

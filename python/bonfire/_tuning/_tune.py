@@ -375,7 +375,7 @@ def _check_arguments(
     except TypeError as error:
         names = ", ".join(space)
         raise TypeError(
-            f"the function must take the keyword arguments {names}: {error}"
+            f"the space has the keyword arguments {names}, but the function cannot take them all: {error}"
         ) from None
     for name in required:
         if name not in space:

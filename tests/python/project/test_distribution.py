@@ -113,7 +113,7 @@ def test_the_notebook_survives_an_interrupt_and_a_kill_and_runs_on_a_fleet(dist,
     scripts = install(dist, tmp_path)
     missing = "import bonfire; bonfire.tune(lambda x: x, {'x': [1]}, goal='minimize')"
     done = subprocess.run([scripts / "python", "-I", "-c", missing], cwd=tmp_path, capture_output=True, text=True)
-    assert "pip install 'bonfire-train[tune]'" in done.stderr
+    assert "pip install cloudpickle" in done.stderr
     (packages,) = scripts.parent.glob("lib/*/site-packages")
     (packages / "of_the_tests.pth").write_text(sysconfig.get_path("purelib"))
     notebook = json.loads((SCRIPT.parents[1] / "examples/notebook/digits.ipynb").read_text())

@@ -11,7 +11,7 @@ pub fn for_coordinator(reason: &str) -> String {
     let remedy = if says(&["connections_max", "--listen"]) {
         return reason.to_owned(); // it has one
     } else if says(&["connection refused"]) {
-        "check that the coordinator runs; it accepts other machines only if it was started with --listen 0.0.0.0"
+        "check that the coordinator runs on this port; it accepts other machines only if it was started with --listen 0.0.0.0"
     } else if says(&["lookup address"]) {
         "check the host name in --coordinator"
     } else if says(&[

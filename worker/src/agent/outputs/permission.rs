@@ -35,7 +35,7 @@ impl Permission {
     pub fn in_checkpoint(role: Role, facts: &AttemptFacts) -> Option<Permission> {
         match role {
             Role::Saved(step) if facts.stored_steps.contains(&step) => {
-                Some(Permission("saved as a checkpoint instead"))
+                Some(Permission("a stored checkpoint has these files"))
             }
             // The first member reports these checkpoints, and its attempt only ends well after the last of them.
             Role::Shared
