@@ -13,7 +13,7 @@ use ignore::WalkBuilder;
 use crate::args::{Global, RetrySweep, SpecArgs};
 use crate::connect::IfMissing;
 use crate::output::errors::Outcome;
-use crate::output::{note, print_result};
+use crate::output::{hint, note, print_result, warn};
 use crate::sweep::foreground::Foreground;
 use crate::sweep::{run, spec};
 
@@ -48,7 +48,11 @@ pub async fn retry(global: &Global, args: &RetrySweep) -> Outcome {
                 documents::control(&front.link.fleet, &name, SweepAction::Resume).await?;
             }
             let document = documents::sweep(&front.link.fleet, &name).await?;
-            return print_result(&document, || started.clone());
+            let outcome = print_result(&document, || started.clone());
+            hint(&format!(
+                "follow the sweep with: bonfire sweep watch {name}{flags}"
+            ));
+            return outcome;
         }
         note(&started);
         let ending = run::continue_sweep(front, &row).await?;
@@ -109,6 +113,11 @@ async fn corrected_spec(
             [] => format!("the command and the files of {path} have not changed"),
             keys => format!("from {path}: new {}", keys.join(", ")),
         });
+        if changes(&old, new).contains(&"metrics") {
+            warn(
+                "the new metrics only apply from each trial's last checkpoint on: to read the earlier epochs too, start a new sweep",
+            );
+        }
         if new.image == old.image && new.local_image().is_none() && old.image_digest.is_some() {
             note("the image stays that of the first trial: give a rebuilt one another tag");
         }

@@ -287,8 +287,17 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         && !front.is_job
         && has_files(&front.link, name).await
     {
-        let retry = format!("bonfire sweep retry {name}{flags}");
-        commands.push(("retry with corrected files", retry));
+        // A retry can neither change the objective, nor read the values from before a trial's checkpoint.
+        commands.push(match document.has_missed_objective() {
+            true => (
+                "start anew with corrected files",
+                format!("bonfire run SPEC{flags}"),
+            ),
+            false => (
+                "retry with corrected files",
+                format!("bonfire sweep retry {name}{flags}"),
+            ),
+        });
     }
     if is_paused {
         commands.push(("resume it", resume.to_owned()));

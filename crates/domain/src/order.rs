@@ -75,6 +75,8 @@ pub struct StartOrder {
     pub first_epoch: FirstEpoch,
     /// If `from` is the checkpoint of another trial: the parameters that this one has changed.
     pub changed_parameters: Vec<String>,
+    /// The trial is no fork, and no earlier attempt has reported the objective. Earlier coordinators never say so.
+    pub lacks_value: bool,
 }
 
 /// What a program calls its first epoch in its output or its event files.

@@ -104,6 +104,16 @@ impl SweepDocument {
         self.history.iter().any(|act| act.what.starts_with(EDIT))
     }
 
+    /// Whether no trial has a value, although a program has run to its end.
+    pub fn has_missed_objective(&self) -> bool {
+        let failure = crate::fault::Failure::NoObjective.to_string();
+        let mut reasons = self
+            .trials
+            .iter()
+            .filter_map(|trial| trial.reason.as_deref());
+        self.best.is_none() && reasons.any(|reason| reason.starts_with(&failure))
+    }
+
     /// Whether the sweep was stopped at `search.limit.failed_trials`.
     pub fn has_too_many_failures(&self) -> bool {
         let reason = self.reason.as_deref();

@@ -40,7 +40,7 @@ pub enum SelectError {
     #[error("the newest sweep has no best trial: bonfire sweep show last says why")]
     NoBest,
     #[error(
-        "{trial} has saved no checkpoint: a program saves one with bonfire.save(PATH); other files that it wrote are listed by bonfire trial artifact list {trial}"
+        "{trial} has saved no checkpoint: a program saves one with bonfire.save(PATH), or by writing a match of checkpoint.files; other files that it wrote are listed by bonfire trial artifact list {trial}"
     )]
     NothingSaved { trial: String },
     #[error(

@@ -83,6 +83,7 @@ impl From<StartOrder> for pb::Start {
                 FirstEpoch::Unknown => pb::start::FirstEpoch::Unknown,
             } as i32,
             changed_parameters: order.changed_parameters,
+            lacks_value: order.lacks_value,
         }
     }
 }
@@ -121,6 +122,7 @@ impl TryFrom<pb::Start> for StartOrder {
             large_files_from: m.large_files_from,
             first_epoch,
             changed_parameters: m.changed_parameters,
+            lacks_value: m.lacks_value,
         })
     }
 }

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from outcomes import grid, warnings_of
 from support.fleet import fleet
 from support.own_checkpoints import check_pause_and_kill, commands_in, write_spec
 from support.paths import BONFIRE
@@ -25,8 +26,28 @@ def test_a_script_that_saves_slowly_survives_a_pause_and_a_kill(tmp_path, style)
 def test_a_pattern_without_a_match_gives_a_warning(tmp_path):
     bonfire = commands_in(tmp_path)
     write_spec(tmp_path, files=[], command=["touch", "model.pt"], checkpoint={"files": "*.ckpt"})
-    bonfire("run", "tune.yaml", "--quiet")
+    assert "*.ckpt" in warnings_of(tmp_path, "run", "tune.yaml")["no-checkpoint"]
     assert "wrote nothing that matches checkpoint.files: *.ckpt" in bonfire("trial", "logs", "last")
+
+
+def test_a_retry_completes_a_trial_only_with_a_value(tmp_path):
+    # Both cases have nothing left to train at their second start, but one evaluates its checkpoint again.
+    script = "if [ ! -f last ] || [ {case} = evaluates ]; then echo loss 1; fi; [ -f last ] || echo weights > last"
+    search = grid(case=["evaluates", "ends"])
+    spec = {"command": ["sh", "-c", script], "checkpoint": {"files": "last"}, "search": search}
+    (tmp_path / "notes.txt").touch()
+    write_spec(tmp_path, **spec, metrics={"loss": r"lsos (\S+)"})
+    first = subprocess.run([BONFIRE, "run", "tune.yaml"], cwd=tmp_path, capture_output=True, text=True)
+    assert "start anew" in first.stdout and "sweep retry" not in first.stdout, first
+    write_spec(tmp_path, **spec, metrics={"loss": r"loss (\S+)"})
+    retry = subprocess.run([BONFIRE, "sweep", "retry", "last", "-ojson"], cwd=tmp_path, capture_output=True, text=True)
+    sweep = json.loads(retry.stdout)
+    evaluates, ends = sweep["trials"]
+    assert (evaluates["state"], evaluates["value"], ends["state"]) == ("completed", 1, "failed")
+    assert "nothing left to train" in ends["reason"] and "earlier epochs" in retry.stderr
+    assert "no-checkpoint" not in retry.stdout
+    commands_in(tmp_path)("checkpoint", "export", ends["trial"], "kept")
+    assert (tmp_path / "kept").read_text() == "weights\n"
 
 
 def test_setup_follows_its_variables_and_serves_the_commands_of_the_worker(tmp_path, monkeypatch):

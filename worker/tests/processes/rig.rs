@@ -239,6 +239,7 @@ pub fn start_order(number: u32, yaml: &str, until: u64, from: Option<Checkpoint>
         large_files_from: None,
         first_epoch: bonfire_domain::order::FirstEpoch::One,
         changed_parameters: Vec::new(),
+        lacks_value: false,
         scattered: Vec::new(),
         id: id(number),
         label: format!("test/{number}"),

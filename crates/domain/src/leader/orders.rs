@@ -47,6 +47,7 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         large_files_from: sweep.large_files_from(trial),
         first_epoch: sweep.first_epoch(trial),
         changed_parameters: sweep.changed_parameters(trial),
+        lacks_value: trial.observations.is_empty() && trial.parent.is_none(),
     };
     Some(Action::Order {
         worker: slot.worker,

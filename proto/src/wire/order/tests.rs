@@ -65,6 +65,7 @@ fn orders_round_trip() {
         large_files_from: Some(f64::INFINITY),
         first_epoch: FirstEpoch::Unknown,
         changed_parameters: vec!["a".into()],
+        lacks_value: true,
         from: None,
         dataset: Some(Digest([3; 32])),
         members: vec![Member {

@@ -182,9 +182,10 @@ impl<'a> Run<'a> {
             return group::wait_for_restart(self.trial, misses_worker).unwrap_or(end);
         }
         match end == AttemptEnd::Reached && self.lacks_objective() {
-            true => self
-                .reported
-                .end_without(&self.trial.spec.objective.metric, self.advice_on_metrics()),
+            true => self.reported.end_without(
+                &self.trial.spec.objective.metric,
+                self.advice_on_objective(),
+            ),
             false => end,
         }
     }
@@ -192,7 +193,9 @@ impl<'a> Run<'a> {
     fn lacks_objective(&self) -> bool {
         let needs_value = self.trial.is_reporter() && !self.trial.spec.objective.metric.is_empty();
         // If the program has continued, it may have reported the last value before.
-        needs_value && self.objective_values.is_empty() && self.trial.begin.order.from.is_none()
+        let order = &self.trial.begin.order;
+        let had_value = order.from.is_some() && !order.lacks_value;
+        needs_value && self.objective_values.is_empty() && !had_value
     }
 
     /// Reads and reports new metrics.

@@ -63,6 +63,7 @@ fn begin(spec: &Spec, spool: &Path) -> Begin {
             large_files_from: None,
             first_epoch: bonfire_domain::order::FirstEpoch::One,
             changed_parameters: Vec::new(),
+            lacks_value: false,
         },
         data: Vec::new(),
         resume: None,

@@ -200,10 +200,19 @@ impl Run<'_> {
         }
     }
 
+    /// For a program in a search that has reported nothing.
+    pub fn advice_on_objective(&self) -> Option<String> {
+        let continued = "it has continued from a checkpoint, and may have had nothing left to train; a new sweep trains from the start";
+        match self.trial.begin.order.from {
+            Some(_) => Some(continued.to_owned()),
+            None => self.advice_on_metrics(),
+        }
+    }
+
     /// For a program that has reported nothing.
-    pub fn advice_on_metrics(&self) -> Option<String> {
+    fn advice_on_metrics(&self) -> Option<String> {
         let written = written_files(&self.trial.begin.spool).unwrap_or_default();
-        let unmatched = "no line of its output matches a pattern in metrics; compare them with bonfire trial logs";
+        let unmatched = "no line of its output matches a pattern for a metric; compare metrics in the spec with bonfire trial logs";
         let unmatched = (!self.program.metrics.is_empty()).then(|| unmatched.to_owned());
         advice::from_files(written.keys().map(Path::new), self.program.tensorboard).or(unmatched)
     }

@@ -175,6 +175,7 @@ impl Watcher {
             snapshots: VecDeque::new(),
             rivals: Rivals::new(goal),
             has_inherited_doubt: earlier.has_assumed,
+            has_continued: trial.begin.order.from.is_some(),
             last_seen: None,
             problem: String::new(),
             found: sender,
@@ -289,6 +290,7 @@ struct Watch {
     rivals: Rivals<Spare>,
     /// Whether an earlier start has assumed values. Its warning may have been lost with its worker.
     has_inherited_doubt: bool,
+    has_continued: bool,
     /// The last checkpoint that the program has begun.
     last_seen: Option<PathBuf>,
     /// The last error that was logged.

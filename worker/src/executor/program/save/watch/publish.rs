@@ -11,9 +11,9 @@ use super::{Evaluation, Exit, Found, Place, Watch, delete};
 use crate::executor::program::folder::{BESIDE, Origin, copy_with, link_file};
 use crate::protocol::spool::{RIVAL, Version, note_source, versions_below};
 
-const ASSUMED: &str = "bonfire could not see after which optimiser step each checkpoint was saved, so it has assumed their values. Other \
+const ASSUMED: &str = "bonfire could not see which value belongs to which checkpoint, so it has assumed their order. Other \
 candidates for the best weights, if there are any, are among the trial's files, in possibly-best. They may miss the best weights if saves \
-lag behind, or if a pipe or a buffer delays the values. To make it certain, call bonfire.save";
+or validations lag behind, or if a pipe or a buffer delays the values. To make it certain, call bonfire.save";
 
 const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
 the trial continues without that value. To avoid that, save after the validation";
@@ -196,10 +196,16 @@ impl Watch {
                 "the last version of {} may be incomplete, so it counts as a file and not as a checkpoint",
                 path.display()
             ),
-            (None, None) if exit == Exit::Clean => eprintln!(
-                "warning: the program wrote nothing that matches checkpoint.files: {}",
-                self.patterns[0]
-            ),
+            // A program that was stopped early, or had nothing left to train, may have the right pattern.
+            (None, None)
+                if exit == Exit::Clean && !self.progress.is_signalled() && !self.has_continued =>
+            {
+                let text = format!(
+                    "the program wrote nothing that matches checkpoint.files: {}; bonfire trial artifact list shows what it wrote",
+                    self.patterns[0]
+                );
+                self.outbox.warn("no-checkpoint", &text);
+            }
             (None, _) => {}
         }
     }
