@@ -400,3 +400,21 @@ fn a_sweep_continues_only_if_it_reads_its_files_in_the_same_way() {
         assert_eq!(found.is_some(), is_same, "{stored}");
     }
 }
+
+#[test]
+fn a_pattern_cannot_cut_off_an_exponent() {
+    let patterns = [("loss".to_owned(), "loss ([0-9.]+)".to_owned())];
+    let metrics = PrintedMetrics::new(&patterns.into()).unwrap();
+    for (printed, number) in [
+        ("9e-06", "9e-06"),
+        ("1.5E+3, acc 1", "1.5E+3"),
+        ("1.5e3é", "1.5e3"),
+        ("0.5epoch 2", "0.5"),
+        ("0.5e-", "0.5"),
+        ("3e12", "3"),
+        ("0.5 e-3", "0.5"),
+    ] {
+        let line = format!("loss {printed}");
+        assert_eq!(Vec::from_iter(metrics.find(&line)), [("loss", number)]);
+    }
+}

@@ -33,13 +33,34 @@ impl PrintedMetrics {
         self.0.is_empty()
     }
 
-    /// The metrics in a line, each with the text of the first group in its last match.
+    /// The metrics in a line, each with the text of the first group in its last match, and with that number's exponent.
     pub fn find<'a>(&'a self, line: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
         self.0.iter().filter_map(move |(name, regex)| {
             let found = regex.captures_iter(line).last()?;
             let group = found.iter().skip(1).flatten().next()?;
-            Some((name.as_str(), group.as_str()))
+            let end = group.end() + exponent_bytes(group.as_str(), &line[group.end()..]);
+            Some((name.as_str(), &line[group.start()..end]))
         })
+    }
+}
+
+/// The length of the exponent that a pattern such as `([0-9.]+)` has cut off a number. Without its exponent, `9e-06` would count as 9.
+fn exponent_bytes(number: &str, rest: &str) -> usize {
+    let Some(signed) = rest.strip_prefix(['e', 'E']) else {
+        return 0;
+    };
+    let digits = signed.strip_prefix(['+', '-']).unwrap_or(signed);
+    let after = digits.trim_start_matches(|c: char| c.is_ascii_digit());
+    let length = rest.len() - after.len();
+    // In a name such as `s3e12`, the letter is no exponent. Numbers are printed with a point, or with the exponent's sign.
+    let is_exponent = number.contains('.') || digits.len() < signed.len();
+    match is_exponent
+        && format!("{number}{}", &rest[..length])
+            .parse::<f64>()
+            .is_ok()
+    {
+        true => length,
+        false => 0,
     }
 }
 
