@@ -34,6 +34,9 @@ use crate::output::{REPORTER, error};
 pub const TOKEN: &str = "BONFIRE_TOKEN";
 const TOKEN_FILE: &str = "BONFIRE_TOKEN_FILE";
 
+pub const RESTART: &str =
+    "start the coordinator again on the same port: its workers then send their results";
+
 /// How long to wait for a lost coordinator.
 const RECONNECT_MAX: Duration = Duration::from_secs(120);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
@@ -166,7 +169,8 @@ impl Link {
                 let unreachable =
                     || format!("the coordinator of {} cannot be reached", data.display());
                 let fleet = connect_to_running(data).await?;
-                self.client.fleet = fleet.ok_or_else(|| Error::unreachable(unreachable()))?;
+                self.client.fleet =
+                    fleet.ok_or_else(|| Error::unreachable(unreachable()).hint(RESTART))?;
             }
         }
         Ok(())

@@ -34,7 +34,7 @@ use bonfire_domain::view::{SweepDocument, SweepRow, TrialRow};
 use serde_json::json;
 
 use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepCommand, Top};
-use crate::connect::{IfMissing, Link};
+use crate::connect::{IfMissing, Link, RESTART};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept, rank, summary, test_metrics};
 use crate::output::{confirmation, hint, is_json, json, note, print, print_result, table, usage};
@@ -299,9 +299,10 @@ async fn watch(global: &Global, selector: &str) -> Outcome {
         }
         let document = &ending.document;
         print_result(document, || leaderboard(document, usize::MAX))?;
-        hint(&match row.external {
-            true => ask_hint(&row.sweep, front.link.flags()),
-            false => format!("no worker is running this sweep; resume it with: {resume}"),
+        hint(&match front.link.stranded_workers().await? {
+            _ if row.external => ask_hint(&row.sweep, front.link.flags()),
+            Some(stranded) => format!("{stranded}; {RESTART}"),
+            None => format!("no worker is running this sweep; resume it with: {resume}"),
         });
         Ok(ending.exit())
     })

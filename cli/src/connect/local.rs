@@ -1,5 +1,6 @@
 //! A fleet in this process: a coordinator, and workers whose executors are child processes.
 
+mod stopped_fleet;
 mod sweep_lock;
 
 use std::fs::File;

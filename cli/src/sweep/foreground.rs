@@ -3,6 +3,7 @@
 mod fit;
 mod pools;
 
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,10 +19,10 @@ use tokio::time::{MissedTickBehavior, timeout};
 use crate::args::{Global, LocalArgs};
 use crate::connect::local::{Owner, Workers, worker_failure};
 use crate::connect::signals::{Signals, stop_now};
-use crate::connect::{IfMissing, Link};
+use crate::connect::{IfMissing, Link, RESTART};
 use crate::output::errors::Exit;
 use crate::output::progress::Display;
-use crate::output::{hint, note};
+use crate::output::{hint, is_json, note, warn_always};
 use crate::sweep::logs;
 
 /// Time between two checks of a sweep that does not change.
@@ -192,8 +193,23 @@ impl Foreground {
     /// `running`, for example by a killed `run`, so that they do not use the slots. `keep` is not paused.
     ///
     /// # Errors
-    /// The coordinator does not answer.
+    /// The coordinator does not answer, or a person would lose the work of a stopped fleet.
     pub async fn start_workers(&mut self, keep: Option<&str>) -> Result<(), Error> {
+        if self.workers.is_none()
+            && let Some(stranded) = self.link.stranded_workers().await?
+        {
+            let text = format!(
+                "{stranded}; training here sets their trials back to the last stored checkpoints"
+            );
+            // Scripts for earlier versions continue a fleet's sweeps in this way, so only a person at a terminal is refused.
+            let is_person = io::stdin().is_terminal() && io::stderr().is_terminal() && !is_json();
+            if is_person && self.local.workers.is_none() && self.pools.is_none() {
+                return Err(Error::failed(text).hint(format!(
+                    "{RESTART}. To train here all the same, add --workers 1"
+                )));
+            }
+            warn_always(&text);
+        }
         let fleet = &self.link.fleet;
         if self.workers.is_none()
             && self.link.lacks_workers().await?

@@ -1,5 +1,6 @@
-"""A single coordinator that is stopped and started again while a command in its folder follows a job."""
+"""A single coordinator that is stopped and started again, and commands in its folder."""
 
+import os
 import subprocess
 
 import pytest
@@ -37,3 +38,24 @@ def test_run_waits_for_the_restart_and_the_job_goes_on(fleet, tmp_path, kill):
     assert run.wait(60) == 0, fleet.logs()
     assert began.read_text() == "once\n"
     assert len(fleet.json("fleet", "list")) == 1
+
+
+@pytest.mark.parametrize("verb", ["coordinator", "up"])
+def test_training_in_the_folder_of_a_stopped_fleet_is_refused_if_workers_may_train_on(fleet, tmp_path, verb):
+    has_own_worker, began = verb == "up", tmp_path / "began"
+    fleet.start_coordinator(verb=verb)
+    if not has_own_worker:
+        fleet.spawn("worker", *fleet.worker_words(tmp_path / "worker", fleet.address))
+    bonfire = [fleet.binary, "--data", fleet.data]
+    fleet.execute([*bonfire, "sweep", "submit", "--", "sh", "-c", f"touch {began}; exec sleep 120"])
+    wait_until(began.exists, 60, details=fleet.logs)
+    fleet.end("coordinator", kill=True)
+    advice = fleet.execute([*bonfire, "sweep", "watch", "last"]).stderr
+    assert ("sweep resume" if has_own_worker else "start the coordinator again") in advice
+    job = [*bonfire, "run", "--", "true"]
+    outer, inner = os.openpty()
+    with open(outer, "rb", 0) as screen, open(inner, "r+b", 0) as terminal:
+        code = subprocess.run(job, cwd=fleet.cwd, stdin=terminal, stderr=terminal, timeout=60).returncode
+        assert (code, b"--workers 1" in screen.read(4096)) == ((0, False) if has_own_worker else (1, True))
+    in_script = fleet.execute(job)
+    assert (in_script.returncode, "may still be training" in in_script.stderr) == (0, not has_own_worker)

@@ -1,0 +1,46 @@
+//! Notices workers that train on while the coordinator of their fleet is stopped. They cannot find the coordinator of a command.
+
+use std::fs;
+
+use bonfire_client::{Error, documents, text};
+use bonfire_domain::id::WorkerId;
+use bonfire_domain::view::FleetDocument;
+use bonfire_store::ownership::LOCK_FILE;
+
+use super::{WORKERS, has_local_workers};
+use crate::connect::Link;
+
+impl Link {
+    /// A sentence about such workers, if this command has opened the data directory of their fleet.
+    ///
+    /// # Errors
+    /// The coordinator does not answer.
+    pub async fn stranded_workers(&self) -> Result<Option<String>, Error> {
+        let data = self.local().map(|local| local.data());
+        let Some(data) = data.filter(|data| has_local_workers(data).is_none()) else {
+            return Ok(None);
+        };
+        // The workers of `up` have ended with their coordinator. Their lock files have their ids.
+        let folders = fs::read_dir(data.join(WORKERS))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let ended = Vec::from_iter(folders.filter_map(|folder| {
+            let id = fs::read_to_string(folder.path().join(LOCK_FILE)).ok()?;
+            Some(WorkerId(id.parse().ok()?).to_string())
+        }));
+        let fleet: FleetDocument = documents::get(&self.fleet, documents::FLEET).await?;
+        let busy = fleet
+            .workers
+            .iter()
+            .filter(|one| !one.running.is_empty() && !ended.contains(&one.id))
+            .count();
+        Ok((busy > 0).then(|| {
+            format!(
+                "the coordinator of {} is stopped, and {} may still be training",
+                self.place(),
+                text::count(busy as u64, "worker")
+            )
+        }))
+    }
+}
