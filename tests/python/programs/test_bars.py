@@ -46,4 +46,4 @@ def test_the_values_in_an_outer_bar_have_their_own_epochs_and_checkpoints(tmp_pa
 
 def test_bars_that_begin_with_their_value_get_a_warning(tmp_path):
     write_sweep(tmp_path, CARRIED, ["any"])
-    assert list(warnings_of(tmp_path, "run", "tune.yaml")) == ["bar-value"]
+    assert list(warnings_of(tmp_path, "run", "tune.yaml")) == ["bar-value", "no-checkpoint"]  # it never saves
