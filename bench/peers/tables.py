@@ -13,6 +13,8 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -116,8 +118,8 @@ def errors(table: str, split: int, seconds: int, flaml_seconds: int) -> tuple[st
     return unit, ours, {peer: error(objective, test[LABEL], predicted) for peer, predicted in found.items()}
 
 
-def compare(table: str, splits: int, seconds: int, flaml_seconds: int) -> None:
-    runs = [errors(table, split, seconds, flaml_seconds) for split in range(splits)]
+def compare(table: str, runs: list[tuple[str, float, dict[str, float]]]) -> None:
+    splits = len(runs)
     ours = statistics.mean(own for _, own, _ in runs)
     for peer in runs[0][2]:
         theirs = statistics.mean(peers[peer] for _, _, peers in runs)
@@ -136,8 +138,11 @@ def main() -> None:
     parser.add_argument("--flaml-seconds", type=int, default=150, help="0 leaves FLAML out")
     parser.add_argument("--splits", type=int, default=3, help="into training and test rows")
     arguments = parser.parse_args()
-    for table in arguments.tables:
-        compare(table, arguments.splits, arguments.seconds, arguments.flaml_seconds)
+    measure = partial(errors, seconds=arguments.seconds, flaml_seconds=arguments.flaml_seconds)
+    with ProcessPoolExecutor(2) as pool:
+        runs = {table: pool.map(partial(measure, table), range(arguments.splits)) for table in arguments.tables}
+        for table, results in runs.items():
+            compare(table, list(results))
 
 
 if __name__ == "__main__":
