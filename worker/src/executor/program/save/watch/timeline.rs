@@ -112,8 +112,8 @@ impl Timeline {
             _ if author.process.0 > 0 => {}
             Fact::Aside => self.asides.add(*time),
             Fact::Load => self.loads.add(*time),
-            // The training has handed weights to a job, or has gone on since another process began. A process that the training
-            // waits for, and the training's own set-up before its first step, are neither.
+            // The first condition is for a job that got its weights from the training. The second is for a process that runs beside
+            // the training. Neither holds before the first step, or for a command that the training waits for.
             Fact::Validation => {
                 self.validates_in_background |=
                     (author.job > 0 && author.steps > 0) || author.steps < self.step_count();
@@ -196,7 +196,7 @@ impl Timeline {
         Vec::from_iter(self.values.iter().filter(is_own))
     }
 
-    /// Whether the value of this time may be of older weights than the training had then, and it is unknown of which.
+    /// Whether the value reported at this time may belong to an unknown earlier step.
     pub fn may_lag(&self, time: Duration) -> bool {
         self.validates_in_background && !self.of_jobs.contains_key(&time)
     }
