@@ -100,7 +100,7 @@ pub(super) fn read<E>(
         (offset, number) = (next, number + 1);
     }
     let following = file.get(offset..).unwrap_or_default();
-    let end = match following.iter().rposition(|byte| *byte != 0) {
+    let end = match last_nonzero(following) {
         None => End::Clean,
         Some(last) => {
             // A valid record further on was only written after this one was synced.
@@ -113,6 +113,16 @@ pub(super) fn read<E>(
         }
     };
     Ok((offset as u64, end, number))
+}
+
+/// Most of a new segment is zeros, and each start reads them, so they are compared a block at a time.
+fn last_nonzero(bytes: &[u8]) -> Option<usize> {
+    static ZEROS: [u8; 4_096] = [0; 4_096];
+    let (index, block) = bytes
+        .chunks(ZEROS.len())
+        .enumerate()
+        .rfind(|(_, block)| **block != ZEROS[..block.len()])?;
+    Some(index * ZEROS.len() + block.iter().rposition(|byte| *byte != 0)?)
 }
 
 /// The payload of the record at `offset` and the offset of the next one, if the record is valid and has an expected number.
