@@ -8,8 +8,12 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 cargo fmt --all --check
 rustfmt --check --edition 2024 patches/*/src/lib.rs examples/tch/src/main.rs
 (cd rust && cargo fmt --check)
-# Every wheel has `cuda`. With `tch/doc-only`, `torch` needs no LibTorch. `scripts/soak.sh features` checks the other sets of features.
-cargo clippy --workspace --all-targets --locked --features bonfire/cuda,bonfire/torch,tch/doc-only -- -D warnings
+# `scripts/soak.sh features` checks the other sets of features.
+if [ "${RUSTC_WORKSPACE_WRAPPER:-}" = clippy-driver ]; then
+  CLIPPY_ARGS=-Dwarnings cargo build --workspace --all-targets --locked # the tests of .ci/run use this build
+else
+  cargo clippy --workspace --all-targets --locked -- -D warnings
+fi
 scripts/rust-crates.sh build --all-targets
 
 ruff() {

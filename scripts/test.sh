@@ -57,6 +57,10 @@ nextest() {
 }
 
 part installing scripts/install-for-tests.sh "$scope"
+# A shim, such as pyenv's, takes longer to start than Python itself, and most trials of the tests start Python.
+if [ "$(head -c 2 "$(command -v python3)")" = '#!' ]; then
+  PATH="$(python3 -c 'import os, sys; print(os.path.dirname(sys.executable))'):$PATH"
+fi
 # With other packages, Cargo would enable other features and build the tensor crates again. custom-model needs all, and has no tests.
 if [ "${1:-}" = -p ] && [ "${2:-}" != cluster-tests ]; then
   part "Rust tests" nextest -p custom-model "$@"
