@@ -155,6 +155,17 @@ impl Group {
         })
     }
 
+    /// Keeps the connections while the network is silent, for members that cannot connect again in the middle of their work.
+    ///
+    /// # Errors
+    /// The system refuses the options of a socket.
+    pub fn outlast_outages(mut self) -> Result<Group, GroupError> {
+        for stream in self.streams.iter_mut().flatten() {
+            stream.outlast_outages().map_err(GroupError::Connect)?;
+        }
+        Ok(self)
+    }
+
     /// For tests: calls `probe` with the phase and the tag in each phase of a sum. Data then goes to one member before the others.
     pub fn set_test_probe(&mut self, probe: impl Fn(Phase, u64) + Send + 'static) {
         self.test_probe = Some(Box::new(probe));

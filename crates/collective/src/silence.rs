@@ -25,6 +25,12 @@ pub(crate) fn keep_alive(tcp: &TcpStream) -> io::Result<()> {
     Ok(setsockopt(tcp, sockopt::KeepAlive, &true)?)
 }
 
+/// Lets an idle connection outlast 12 minutes without an answer, which is longer than the coordinator waits for silent workers.
+pub(crate) fn outlast_outages(tcp: &TcpStream) -> io::Result<()> {
+    setsockopt(tcp, sockopt::TcpKeepInterval, &6)?;
+    Ok(setsockopt(tcp, sockopt::TcpKeepCount, &120)?)
+}
+
 /// Whether the other machine has stopped acknowledging what is sent to it. The kernel alone would wait for a quarter of an hour.
 #[allow(unsafe_code)]
 pub(crate) fn is_unanswered(tcp: &TcpStream) -> bool {

@@ -20,6 +20,7 @@ pub(crate) struct Stream {
     tls: Option<Box<Connection>>,
     /// If it is set, all data goes through it, and `tcp` only carries single bytes that wake the other side.
     memory: Option<SharedMemory>,
+    outlasts_outages: bool,
 }
 
 impl Stream {
@@ -45,7 +46,12 @@ impl Stream {
         }
         let tls = tls.map(Box::new);
         let memory = None;
-        Ok(Stream { tcp, tls, memory })
+        Ok(Stream {
+            tcp,
+            tls,
+            memory,
+            outlasts_outages: false,
+        })
     }
 
     /// Whether both ends have the same IP address.
@@ -201,7 +207,13 @@ impl Stream {
 
     /// Whether the other machine has stopped acknowledging packets.
     pub fn is_unanswered(&self) -> bool {
-        silence::is_unanswered(&self.tcp)
+        !self.outlasts_outages && silence::is_unanswered(&self.tcp)
+    }
+
+    /// See [`crate::Group::outlast_outages`].
+    pub fn outlast_outages(&mut self) -> io::Result<()> {
+        self.outlasts_outages = true;
+        silence::outlast_outages(&self.tcp)
     }
 
     /// Whether there is encrypted data to send.

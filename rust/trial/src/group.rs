@@ -192,5 +192,7 @@ fn connect(trial: &'static Trial) -> Result<collective::Group> {
         is_cancelled,
     );
     is_connecting.store(false, Ordering::Relaxed);
-    group.map_err(Error::new)
+    group
+        .and_then(collective::Group::outlast_outages)
+        .map_err(Error::new)
 }

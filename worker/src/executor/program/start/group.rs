@@ -26,7 +26,7 @@ use crate::executor::trial::Trial;
 use crate::machine::address::interface_of;
 use crate::protocol::frames::MemberInfo;
 
-/// Longer than the leader takes to notice that a worker is lost.
+/// Longer than the leader takes to notice that a worker has died. The leader itself excuses a failure while another worker is silent.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The leader finds lost members. Others may take hours to unpack a checkpoint.
@@ -215,17 +215,20 @@ fn connect(
     let rank = usize::from(member.id);
     let group = peers::connect(trial, rank, &members, &identity, &listener, must_end);
     let has_mark = |peer: &Peer| peer.address.contains(&format!(" {TEAM_MARK}"));
-    let connected = group.and_then(|mut group| {
-        if !needs_team || !peers.iter().all(has_mark) {
-            return Ok((group, None));
-        }
-        // A member that still waits for first connections would take a second one for that.
-        group.barrier(0)?;
-        let phase = Phase::default();
-        let cancel = phase.canceller(trial);
-        let second = Group::connect(rank, &members, &identity, &listener, TEAM_TIMEOUT, cancel)?;
-        Ok((group, Some((Link::new(second), phase))))
-    });
+    let connected = group
+        .and_then(Group::outlast_outages)
+        .and_then(|mut group| {
+            if !needs_team || !peers.iter().all(has_mark) {
+                return Ok((group, None));
+            }
+            // A member that still waits for first connections would take a second one for that.
+            group.barrier(0)?;
+            let phase = Phase::default();
+            let cancel = phase.canceller(trial);
+            let second =
+                Group::connect(rank, &members, &identity, &listener, TEAM_TIMEOUT, cancel)?;
+            Ok((group, Some((Link::new(second.outlast_outages()?), phase))))
+        });
     let (group, team) = connected.map_err(|e| match trial.requested_end() {
         Some(save) => AttemptEnd::on_order(save),
         None => io_failed("connect to the other workers")(io::Error::other(e.to_string())),
