@@ -150,8 +150,12 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
     let before = documents::trial(&front.link.fleet, &args.trial).await?;
     let sweep = find_sweep(front, &before).await?;
     let flags = front.link.flags();
+    let risk = before.row.risk_of_restart();
+    if let Some(risk) = risk {
+        crate::output::warn_always(risk);
+    }
     match before.row.state.as_str() {
-        "paused" if epochs.is_some() => {}
+        "paused" if epochs.is_some() || risk.is_some() => {}
         "pending" if epochs.is_none() && !placement.is_empty() => {
             placement::change(&front.link, &sweep.sweep, &placement).await?;
             start_workers(front, &sweep).await?;
@@ -191,6 +195,16 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
     let action = Action::Trial(ControlTrial { trial, action });
     let name = placement::change_with(&front.link, &sweep.sweep, placement, action).await?;
     let document = documents::trial(&front.link.fleet, &name).await?;
+    // The trial had ended, so nothing has warned of its old copy yet.
+    if let Some(risk) = document.row.risk_of_restart() {
+        let flags = front.link.flags();
+        let failure = Error::failed(format!(
+            "{name} starts only when its old copy has ended: {risk}"
+        ));
+        return Err(failure.hint(format!(
+            "to start it now: bonfire trial resume {name}{flags}"
+        )));
+    }
     start_workers(front, &sweep).await?;
     follow_to_end(front, document, "is resumed").await
 }

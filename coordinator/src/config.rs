@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_domain::LeaderConfig;
+use bonfire_domain::leader::WorkerTimeouts;
 use bonfire_domain::spec::Notify;
 use bonfire_proto::{Token, address};
 use rustls::pki_types::ServerName;
@@ -48,6 +49,8 @@ pub struct CoordinatorConfig {
     pub certificate_names: Vec<String>,
     /// The workers ran in the same process as the previous coordinator and have ended with it, so this one does not wait for them.
     pub workers_gone: bool,
+    /// Those of these workers that have left no process behind, so that their jobs in place may start again.
+    pub ended_workers: Vec<bonfire_domain::WorkerId>,
     /// The coordinator is part of a command that has opened the data directory itself. Clients of external trials can do the same at any
     /// time, so the deadlines of these trials also pass while no coordinator runs.
     pub for_command: bool,
@@ -115,7 +118,7 @@ pub struct Limits {
     /// A connection that is silent for this long gets a ping, and is closed if there is no answer in the same time.
     pub ping_ms: u64,
     /// A worker that is silent for this long is lost, and its trials start elsewhere.
-    pub worker_timeout_seconds: u64,
+    pub worker_timeout_seconds: Option<u64>,
     /// Maximum time until a gRPC call is answered or, for a stream, until it is open. HTTP requests have no such limit.
     pub call_seconds_max: u64,
     /// Time for open calls to finish at shutdown.
@@ -141,7 +144,7 @@ impl Default for Limits {
             journal_bytes_max: 8 << 20,
             first_bytes_ms: 5_000,
             ping_ms: 5_000,
-            worker_timeout_seconds: LeaderConfig::default().silent_ms_max / 1_000,
+            worker_timeout_seconds: None,
             call_seconds_max: 60,
             drain_ms: 1_000,
             orders_max: 1_024,
@@ -265,6 +268,7 @@ impl CoordinatorConfig {
             certificate: None,
             certificate_names: Vec::new(),
             workers_gone: false,
+            ended_workers: Vec::new(),
             for_command: false,
             only_reads: false,
             join: Vec::new(),
@@ -279,13 +283,12 @@ impl CoordinatorConfig {
 
     pub(crate) fn leader(&self) -> LeaderConfig {
         let default = LeaderConfig::default();
-        let silent_ms_max = self.limits.worker_timeout_seconds.saturating_mul(1_000);
-        // A broken connection is a further sign. But an outage of the network breaks it, too, so it shortens the wait only a little.
-        let sooner_ms = default.silent_ms_max - default.reconnect_ms_max;
-        let reconnect_ms_max = silent_ms_max.saturating_sub(sooner_ms);
+        let fixed = |seconds: u64| WorkerTimeouts::fixed(seconds.saturating_mul(1_000));
         LeaderConfig {
-            silent_ms_max,
-            reconnect_ms_max: reconnect_ms_max.max(default.reconnect_ms_max),
+            timeouts: self
+                .limits
+                .worker_timeout_seconds
+                .map_or(default.timeouts, fixed),
             interrupts: self.queue.interrupt,
             short_ms: self.queue.short_ms.get(),
             ..default
@@ -313,7 +316,7 @@ impl CoordinatorConfig {
             ("ping_ms", limits.ping_ms, 10),
             (
                 "worker_timeout_seconds",
-                limits.worker_timeout_seconds,
+                limits.worker_timeout_seconds.unwrap_or(u64::MAX),
                 WORKER_TIMEOUT_SECONDS_MIN,
             ),
             ("call_seconds_max", limits.call_seconds_max, 1),

@@ -134,6 +134,11 @@ pub async fn start(
             });
         }
     }
+    for &worker in &config.ended_workers {
+        let ended = bonfire_domain::leader::Input::WorkerEnded { worker };
+        // Fails only if the main loop has ended, which its result shows.
+        let _ = app.send(Input::Leader(ended)).await;
+    }
     let parts = LeaderServicesParts {
         disk: &disk,
         config: &config,

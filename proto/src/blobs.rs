@@ -2,6 +2,7 @@
 //! stopped, and both sides verify the digest. If the coordinator has an object store, the bytes go directly to and from that
 //! where they can.
 
+pub mod claim;
 mod detour;
 mod download;
 mod file_sink;
@@ -68,6 +69,7 @@ pub struct HttpClient {
     /// How long a failed transfer is repeated at least, so that it waits for a new leader.
     retry_time: Duration,
     on_progress: Arc<dyn Fn(u64) + Send + Sync>,
+    claim: Option<String>,
 }
 
 /// What is uploaded.
@@ -115,6 +117,7 @@ impl HttpClient {
             piece_memory: Arc::new(tokio::sync::Semaphore::new(pieces::MEMORY_BYTES_MAX)),
             retry_time,
             on_progress: Arc::new(|_| {}),
+            claim: None,
         }
     }
 
@@ -320,6 +323,9 @@ impl HttpClient {
     ) -> Result<Response<Incoming>, ClientError> {
         if let Some(problem) = problem {
             request = request.header(PROBLEM_HEADER, header_text(&problem));
+        }
+        if let Some(claim) = &self.claim {
+            request = request.header(claim::CLAIM_HEADER, claim);
         }
         let (length, body) = body.unwrap_or_else(|| (0, full_body(Bytes::new())));
         if length > 0 {

@@ -12,6 +12,7 @@ pub mod protocol;
 
 pub use agent::{
     WorkerEnd, WorkerError, delete_outputs_of_sweep, hand_over_outputs, run, tidy_folder,
+    worker_without_leftovers,
 };
 pub use config::{CheckConfig, ConfigError, ExecutorConfig, Flags, WorkerConfig};
 pub use executor::executor_main;

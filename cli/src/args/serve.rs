@@ -63,7 +63,8 @@ pub struct Coordinator {
     /// flag only once
     #[arg(long)]
     pub anew: bool,
-    /// A worker that is silent for this long is lost, and its trials start elsewhere, such as 5m [default: 10s]
+    /// A worker that is silent for this long is lost, and its trials start elsewhere, such as 5m [default: 2m; 10m if half of the
+    /// workers are silent; 5s after the death of a worker's process]
     #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
     pub worker_timeout: Option<std::time::Duration>,
 }

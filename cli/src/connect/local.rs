@@ -145,6 +145,16 @@ impl LocalCoordinator {
         config.store = store.map(str::to_owned);
         config.only_reads = only_reads;
         config.workers_gone = has_local_workers(data) == Some(false);
+        if config.workers_gone {
+            // This command may start fewer workers than the last one, so not every folder gets a successor.
+            let folders = std::fs::read_dir(data.join(WORKERS))
+                .into_iter()
+                .flatten()
+                .flatten();
+            config.ended_workers = folders
+                .filter_map(|folder| bonfire_worker::worker_without_leftovers(&folder.path()))
+                .collect();
+        }
         LocalCoordinator::start_for_command(config).await
     }
 

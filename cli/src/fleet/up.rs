@@ -73,7 +73,7 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
                 "--worker-timeout must be at least {least}s"
             )));
         }
-        config.limits.worker_timeout_seconds = seconds;
+        config.limits.worker_timeout_seconds = Some(seconds);
     }
     config.anew = args.anew;
     if !config.join.is_empty() {

@@ -11,6 +11,7 @@ use bonfire_client::sweep::follow::Followed;
 use bonfire_client::{Error, ErrorKind, RECONNECTING, documents};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
+use bonfire_domain::reason::awaits_owner;
 use bonfire_domain::view::{SweepDocument, SweepRow};
 use bonfire_proto::client::{ClientError, Watch};
 use tokio::sync::mpsc;
@@ -335,6 +336,7 @@ impl Foreground {
                     };
                     display.show(&progress);
                     match (progress.state.as_str(), progress.count(TrialState::Running)) {
+                        ("running", 0) if awaits_owner(progress.reason.as_deref()) => return Ok(Some(EndReason::Paused)),
                         ("running", _) | ("paused", 1..) => {}
                         ("paused", 0) => return Ok(Some(EndReason::Paused)),
                         _ => return Ok(Some(EndReason::Ended)),

@@ -230,6 +230,16 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     let (document, name) = (&ending.document, &ending.document.sweep);
     let flags = front.link.flags();
     let is_paused = document.state == "paused" || ending.why == EndReason::Paused;
+    // Resuming the sweep would leave such a trial paused.
+    let in_place = document
+        .trials
+        .iter()
+        .find(|trial| document.state == "running" && trial.risk_of_restart().is_some());
+    let resume_trial = in_place.map(|trial| format!("bonfire trial resume {}{flags}", trial.trial));
+    let resume = resume_trial
+        .as_deref()
+        .filter(|_| is_paused)
+        .unwrap_or(resume);
     let is_detached = ending.why == EndReason::Detached;
     let follow_again = match front.is_local() {
         true => resume.to_owned(),

@@ -6,13 +6,13 @@ use bonfire_domain::command::{Admission, Command};
 use bonfire_domain::hold::{Closure, machine_of};
 use bonfire_domain::order::WorkerInfo;
 use bonfire_domain::placement::CPU;
-use bonfire_domain::{WorkerId, select};
+use bonfire_domain::{WorkerId, leader, select};
 use bonfire_proto::wire::{Admit, SetAdmission};
 
 use crate::access::caller::user;
 use crate::api::commands::CommandError;
 use crate::api::context::Context;
-use crate::app::View;
+use crate::app::{Input, View};
 
 /// A worker that a request can name. One that is away can be closed before it comes back.
 struct Target {
@@ -39,6 +39,7 @@ pub(crate) async fn set_admission(
     let target = context.app.read(move |view| find(view, &text)).await??;
     let device = gpu.map(|gpu| find_gpu(&target, &gpu)).transpose()?;
     let (worker, at) = (target.worker, context.clock.wall());
+    let ends_wait = admit == Admit::Drain && device.is_none();
     let command = match admit {
         Admit::Open => Command::Reopen { worker, device },
         Admit::Quarantine => Command::Admit {
@@ -58,6 +59,12 @@ pub(crate) async fn set_admission(
         }),
     };
     context.app.propose(command).await?;
+    if ends_wait {
+        context
+            .app
+            .send(Input::Leader(leader::Input::GiveUp { worker }))
+            .await?;
+    }
     Ok(target.name)
 }
 

@@ -41,6 +41,14 @@ async fn check_files_are_free(
         return Ok(());
     }
     let new = program.clone();
+    let stranded = context.app.read(move |view| {
+        let mut others = view.cluster.sweeps().filter(|sweep| Some(sweep.id) != own);
+        others.find_map(|sweep| sweep.why_still_writing(&new))
+    });
+    if let Some(text) = stranded.await? {
+        return refuse("workdir", &text);
+    }
+    let new = program.clone();
     let other = context.app.read(move |view| {
         let mut open = view
             .cluster

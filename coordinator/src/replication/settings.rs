@@ -29,7 +29,7 @@ pub(crate) async fn check(
     nodes: &Coordinators,
     spec: &Spec,
 ) -> Result<(), String> {
-    if settings::used_by(spec).next().is_none() {
+    if !settings::needs_check(spec) {
         return Ok(());
     }
     for client in replicator.clients() {

@@ -179,7 +179,14 @@ impl LeaderServices {
         let _ = context.app.send(context.gpu_limits()).await;
         let (grpc, readiness) = grpc::routes(&context).await;
         let router = Router::new()
-            .merge(http::routes(context.blobs.store.as_ref()).with_state(context.clone()))
+            .merge(
+                http::routes(context.blobs.store.as_ref())
+                    .route_layer(axum::middleware::from_fn_with_state(
+                        context.clone(),
+                        http::claims::claim_blob,
+                    ))
+                    .with_state(context.clone()),
+            )
             .merge(grpc.into_axum_router())
             .fallback(http::not_found);
         let port = parts.address.port();

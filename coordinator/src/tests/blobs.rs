@@ -236,6 +236,59 @@ async fn checkpoints_with_missing_blobs_are_not_published() {
 }
 
 #[tokio::test]
+async fn a_claimed_blob_outlives_its_last_reference_until_its_attempt_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let coordinator = start(&dir).await;
+    coordinator
+        .fleet
+        .submit(noops("noops", &[0.1]))
+        .await
+        .unwrap();
+    let mut worker = FakeWorker::join(&coordinator.fleet, 1, 1).await;
+    let id = worker.next_start().await.id;
+    let blobs = coordinator.fleet.blobs();
+    let wait_for_deletion = async |content: &str| {
+        while blobs
+            .size(Digest::of(content.as_bytes()))
+            .await
+            .unwrap()
+            .is_some()
+        {
+            tokio::task::yield_now().await;
+        }
+    };
+    // Each artifact replaces the one before, whose blob becomes garbage.
+    for (content, claimant) in [("frozen", Some(id)), ("unclaimed", None), ("last", None)] {
+        let digest = blobs
+            .clone()
+            .claiming_for(claimant)
+            .put(content.into())
+            .await
+            .unwrap();
+        let add = AddArtifact {
+            trial: "noops/0".into(),
+            name: "weights".into(),
+            blob: BlobRef {
+                digest,
+                bytes: content.len() as u64,
+            },
+        };
+        coordinator.fleet.add_artifact(add).await.unwrap();
+    }
+    wait_for_deletion("unclaimed").await;
+    assert_eq!(
+        blobs.get(Digest::of(b"frozen"), 10).await.unwrap(),
+        "frozen"
+    );
+    let end = bonfire_domain::fault::AttemptEnd::Reached;
+    worker
+        .send_events(vec![WorkerEvent::Ended { id, end }])
+        .await;
+    wait_for_deletion("frozen").await;
+    coordinator.stop().await;
+}
+
+#[tokio::test]
 async fn artifacts_of_a_trial_include_the_files_that_it_has_logged() {
     let dir = tempfile::tempdir().unwrap();
     let coordinator = start(&dir).await;

@@ -1,7 +1,8 @@
-//! The commands of the replicated log, and how they are stored.
+//! The commands of the replicated log.
 //!
-//! An entry is a `u16` format number (little-endian) followed by a list of commands in postcard. To change a command, add a new variant at
-//! the end of the enum. The old one stays, and is converted when it is read.
+//! To change a command, add a new variant at the end of the enum. The old one stays, and is converted when it is read.
+
+mod entry;
 
 use std::collections::BTreeMap;
 
@@ -15,13 +16,9 @@ use crate::id::{AttemptId, Digest, LogIndex, SlotId, SweepId, TrialId, WallMs, W
 use crate::order::{WorkerEvent, WorkerInfo};
 use crate::origin::Origin;
 use crate::placement::Place;
-use crate::settings;
-use crate::spec::{Limits, Spec};
+use crate::spec::Limits;
 
-/// The format of most entries.
-pub const COMMAND_FORMAT: u16 = 1;
-/// The same encoding, for an entry that submits a sweep with [newer settings](settings). Versions that would ignore these stop at it.
-const WITH_SETTINGS: u16 = 2;
+pub use entry::{COMMAND_FORMAT, DecodeError, decode, encode};
 
 /// A change of the replicated state. `at` is the time of the leader's clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -300,6 +297,22 @@ pub enum Command {
         id: AttemptId,
         at: WallMs,
     },
+    /// These members on a silent worker are lost. The worker keeps its other attempts.
+    LoseMembers {
+        worker: WorkerId,
+        members: Vec<AttemptId>,
+        at: WallMs,
+    },
+    /// Comes before the loss of a worker. Its trials in place may still run, and must not start again until their ends are confirmed.
+    StrandInPlace { worker: WorkerId },
+    /// Comes before the end of an attempt in place that has begun. Without a checkpoint, its trial then waits for its owner.
+    InterruptInPlace { id: AttemptId },
+    /// An attempt in place no longer runs on this lost worker.
+    ConfirmEnd {
+        id: AttemptId,
+        worker: WorkerId,
+        at: WallMs,
+    },
 }
 
 /// A trial that has the parameters of another one, and a new seed.
@@ -374,52 +387,4 @@ pub enum SweepEnding {
     Completed,
     Cancelled,
     Failed,
-}
-
-/// Why an entry of the log cannot be decoded.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum DecodeError {
-    #[error("it has {found} bytes, fewer than a format number")]
-    Short { found: usize },
-    #[error("it has format {found}, and this version reads up to {WITH_SETTINGS}")]
-    Format { found: u16 },
-    #[error("it cannot be decoded: {0}")]
-    Postcard(String),
-}
-
-/// Encodes one entry of the log.
-pub fn encode(commands: &[Command]) -> Vec<u8> {
-    let format = match commands.iter().any(has_newer_settings) {
-        true => WITH_SETTINGS,
-        false => COMMAND_FORMAT,
-    };
-    let mut bytes = format.to_le_bytes().to_vec();
-    // Writing plain data to a vector cannot fail.
-    bytes.extend(postcard::to_stdvec(commands).unwrap_or_default());
-    bytes
-}
-
-fn has_newer_settings(command: &Command) -> bool {
-    match command {
-        Command::By { command, .. } => has_newer_settings(command),
-        Command::SubmitSweep { spec, .. } => {
-            Spec::from_canonical(spec).is_ok_and(|spec| settings::used_by(&spec).next().is_some())
-        }
-        _ => false,
-    }
-}
-
-/// Decodes one entry of the log.
-///
-/// # Errors
-/// [`DecodeError`] for a newer format or damaged bytes.
-pub fn decode(bytes: &[u8]) -> Result<Vec<Command>, DecodeError> {
-    let Some((format, body)) = bytes.split_first_chunk::<2>() else {
-        return Err(DecodeError::Short { found: bytes.len() });
-    };
-    let found = u16::from_le_bytes(*format);
-    if !(COMMAND_FORMAT..=WITH_SETTINGS).contains(&found) {
-        return Err(DecodeError::Format { found });
-    }
-    postcard::from_bytes(body).map_err(|e| DecodeError::Postcard(e.to_string()))
 }

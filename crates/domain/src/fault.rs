@@ -164,6 +164,11 @@ pub enum AttemptEnd {
 }
 
 impl AttemptEnd {
+    /// Whether this end promises that the fleet has the attempt's newest checkpoint.
+    pub fn needs_checkpoint(&self) -> bool {
+        matches!(self, AttemptEnd::Reached | AttemptEnd::Yielded)
+    }
+
     /// The end of an attempt that was ordered to stop. `save`: it wrote a checkpoint first.
     pub fn on_order(save: bool) -> AttemptEnd {
         match save {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::Now;
+use crate::leader::WorkerTimeouts;
 
 /// The label of a worker that runs as a job. Its value names the job.
 pub const JOB_LABEL: &str = "cluster-job";
@@ -24,8 +25,8 @@ pub struct Eviction {
 
 /// A worker with less time than this takes no trial, unless its whole job is short.
 const START_MS: u64 = 30_000;
-/// While trials run, a worker waits at least this long for its coordinator, so that a restart costs no work.
-const AWAY_MS_MIN: u64 = 30_000;
+/// While trials run, a worker waits at least this long for its coordinator, so that a restart or an outage costs no work.
+const AWAY_MS_MIN: u64 = WorkerTimeouts::DEFAULT.outage_ms;
 
 /// The time of a worker until it begins to hand over its trials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,8 +136,8 @@ mod tests {
             Some((14, Departure::Idle))
         );
         assert_eq!(end(idle(5), |_| (false, false)), Some((5, away)));
-        assert_eq!(end(idle(5), |s| (s <= 9, true)), Some((39, away)));
-        assert_eq!(end(idle(300), |s| (s <= 9, true)), Some((309, away)));
+        assert_eq!(end(idle(5), |s| (s <= 9, true)), Some((609, away)));
+        assert_eq!(end(idle(900), |s| (s <= 9, true)), Some((909, away)));
         assert_eq!(end(idle(5), |s| (s % 20 == 0, true)), None);
     }
 

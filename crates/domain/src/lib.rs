@@ -8,6 +8,7 @@ pub mod arguments;
 pub mod change;
 pub mod checkpoint;
 pub mod checkpoint_queue;
+pub mod checkpoint_uploads;
 pub mod cluster;
 pub mod command;
 pub mod confirm;

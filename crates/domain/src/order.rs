@@ -353,6 +353,8 @@ pub struct WorkerStatus {
     /// Attempts that only wait until what they have written is stored.
     pub uploading: Vec<Uploading>,
     pub troubles: Vec<Trouble>,
+    /// Attempts that end without having begun, and so have touched no files. Older workers name none.
+    pub unstarted: Vec<AttemptId>,
 }
 
 /// The last uploads of an attempt.

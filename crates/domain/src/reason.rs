@@ -18,6 +18,28 @@ const EDIT: &str = "changed ";
 /// Follows the exit code in the detail of a program's failure.
 pub const FILLED_DISK: &str = "its files have filled the worker's disk";
 
+/// The beginning of the reason of a trial in place that must not start again by itself.
+pub(crate) const PAUSED_IN_PLACE: &str = "paused to protect its folder: ";
+/// The beginning of the reason of a running sweep in which only such trials are left, and only the owner can continue them.
+pub(crate) const AWAITS_OWNER: &str = "waits for its owner: ";
+/// The reason of a sweep in place after a restore. The sweep's name follows.
+pub(crate) const RESTORED_IN_PLACE: &str = "restored from a backup, so its folder may have newer results, and an old copy may still run. \
+    To continue from the backup's state: bonfire sweep resume";
+
+/// Whether a sweep with this reason does nothing more until its owner resumes a trial.
+pub fn awaits_owner(reason: Option<&str>) -> bool {
+    reason.is_some_and(|reason| reason.starts_with(AWAITS_OWNER))
+}
+
+impl TrialRow {
+    /// If the trial is paused to protect its folder: what a new start risks.
+    pub fn risk_of_restart(&self) -> Option<&str> {
+        let reason = self.reason.as_ref()?.strip_prefix(PAUSED_IN_PLACE)?;
+        // The last sentence names the command.
+        Some(reason.rsplit_once(". ")?.0)
+    }
+}
+
 /// Whether the worker has found that a program has failed on a disk that the program itself has filled.
 pub(crate) fn has_filled_disk(end: &AttemptEnd) -> bool {
     matches!(end, AttemptEnd::Failed { detail, .. } if detail.contains(FILLED_DISK))

@@ -76,6 +76,7 @@ impl RestoreMark {
             unreachable,
             listening,
             uploading,
+            unstarted,
             leaving: _,
             first_unacknowledged: _,
             replaces: _,
@@ -85,7 +86,7 @@ impl RestoreMark {
             job_time: _,
             troubles: _,
         } = status;
-        let ids = attempts.iter_mut().chain(waiting_for_disk);
+        let ids = attempts.iter_mut().chain(waiting_for_disk).chain(unstarted);
         let ids = ids.chain(loading.iter_mut().map(|entry| &mut entry.id));
         let ids = ids.chain(unreachable.iter_mut().map(|entry| &mut entry.id));
         let ids = ids.chain(uploading.iter_mut().map(|entry| &mut entry.id));

@@ -4,6 +4,7 @@
 //! wait in its queue. Events are kept until they are acknowledged, and sent again after a reconnect or a timeout.
 
 mod input;
+mod missing_blobs;
 mod outbox;
 mod unsent;
 
@@ -12,10 +13,10 @@ use std::collections::VecDeque;
 pub use input::{ExecutorEvent, SessionAction, SessionConfig, SessionInput};
 pub use unsent::UnsentEvents;
 
+use self::missing_blobs::MissingBlobs;
 use self::outbox::{Numbered, Outbox};
-use crate::checkpoint::Checkpoint;
-use crate::fault::{AttemptEnd, Failure, failed};
-use crate::id::{AttemptId, Digest, Now, Slot};
+use crate::fault::AttemptEnd;
+use crate::id::{AttemptId, Now, Slot};
 use crate::order::{Order, StartOrder, WorkerEvent, WorkerStatus};
 
 #[derive(Clone, Debug)]
@@ -51,6 +52,9 @@ pub struct Session {
     config: SessionConfig,
     slots: Vec<SlotState>,
     outbox: Outbox,
+    missing_blobs: MissingBlobs,
+    /// See [`WorkerStatus::unstarted`].
+    unstarted: Vec<AttemptId>,
     connected: bool,
     leaving: Option<Now>,
     last_heartbeat: Option<Now>,
@@ -62,6 +66,8 @@ impl Session {
             config,
             slots: (0..config.slots).map(|_| SlotState::default()).collect(),
             outbox: Outbox::new(Vec::new(), 1),
+            missing_blobs: MissingBlobs::default(),
+            unstarted: Vec::new(),
             connected: false,
             leaving: None,
             last_heartbeat: None,
@@ -84,8 +90,8 @@ impl Session {
             }
             SessionInput::Order(order) => self.handle_order(now, order),
             SessionInput::Executor { slot, event } => self.handle_executor(now, slot, event),
-            SessionInput::BlobLost { digest } => {
-                self.fail_attempts_without(digest);
+            SessionInput::UploadedAgain { id, lost_step } => {
+                self.uploaded_again(id, lost_step);
                 vec![]
             }
             SessionInput::Changed if self.connected => {
@@ -121,29 +127,10 @@ impl Session {
             leaving: self.leaving.is_some(),
             first_unacknowledged: first.unwrap_or(self.outbox.next_sequence),
             replaces: self.config.replaces,
+            unstarted: self.unstarted.clone(),
             // The agent adds the rest.
             ..WorkerStatus::default()
         }
-    }
-
-    /// Uploaded checkpoints that are not acknowledged yet.
-    pub fn unacknowledged_checkpoints(&self) -> impl Iterator<Item = (AttemptId, &Checkpoint)> {
-        self.outbox.others().filter_map(|event| match event {
-            WorkerEvent::Checkpointed { id, checkpoint } => Some((*id, checkpoint.as_ref())),
-            _ => None,
-        })
-    }
-
-    /// Replaces the events for checkpoints with a lost blob, because all later events would wait for ever. The attempts count as failed, and
-    /// their trials continue from an earlier checkpoint.
-    fn fail_attempts_without(&mut self, lost: Digest) {
-        self.outbox.change_others(|event| {
-            if let WorkerEvent::Checkpointed { id, checkpoint } = event
-                && checkpoint.blobs().any(|blob| blob.digest == lost)
-            {
-                *event = ended(*id, failed(Failure::Io, "its checkpoint is lost"));
-            }
-        });
     }
 
     /// The number of an unacknowledged event of an attempt, if there is any. With the last result as `known`, most calls need no search.
@@ -168,10 +155,16 @@ impl Session {
             Order::Stop { id, save } => self.stop(now, id, save),
             Order::StopAfterFailure { id } => self.stop(now, id, false),
             Order::Acknowledge { sequence } => {
+                if let Some(WorkerEvent::Ended { id, .. }) = self.outbox.events().get(&sequence) {
+                    self.missing_blobs.forget(*id);
+                    self.unstarted.retain(|other| other != id);
+                }
                 self.outbox.acknowledge(sequence);
                 self.send_waiting(now)
             }
-            Order::UploadAgain { id, chunks } => vec![SessionAction::UploadAgain { id, chunks }],
+            Order::UploadAgain { id, chunks } => {
+                self.upload_again(id, chunks).into_iter().collect()
+            }
             Order::Leave if self.leaving.is_some() && self.is_idle() => vec![SessionAction::Exit],
             // `Stay` is for the worker's `Lifetime`, and the last three are for its supervisors.
             Order::Leave
@@ -189,10 +182,10 @@ impl Session {
                 Some((slot, _)) => vec![SessionAction::CollectStacks { slot, id, request }],
                 None => vec![],
             },
-            Order::TakeBack { id } => match self.remove_queued(id) {
-                true => self.report(now, ended(id, AttemptEnd::Yielded)),
-                false => vec![],
-            },
+            Order::TakeBack { id } if self.remove_queued(id) => {
+                self.hand_back(now, id, AttemptEnd::Yielded)
+            }
+            Order::TakeBack { .. } => vec![],
         }
     }
 
@@ -217,7 +210,7 @@ impl Session {
             return vec![];
         }
         if self.leaving.is_some() {
-            return self.report(now, ended(id, AttemptEnd::Yielded));
+            return self.hand_back(now, id, AttemptEnd::Yielded);
         }
         slot.queue.push_back(order);
         self.start_next(number)
@@ -253,7 +246,7 @@ impl Session {
 
     fn stop(&mut self, now: Now, id: AttemptId, save: bool) -> Vec<SessionAction> {
         if self.remove_queued(id) {
-            return self.report(now, ended(id, AttemptEnd::on_order(save)));
+            return self.hand_back(now, id, AttemptEnd::on_order(save));
         }
         if let Some((slot, running)) = self.find_running(id) {
             // Repeating an order changes nothing, unless it no longer asks for a checkpoint.
@@ -285,6 +278,7 @@ impl Session {
                 slot.ready = true;
                 self.start_next(number)
             }
+            ExecutorEvent::Unstarted { id } => self.note_unstarted(now, id),
             ExecutorEvent::Released => {
                 slot.uploading.extend(slot.running.take());
                 self.start_next(number)
@@ -328,7 +322,7 @@ impl Session {
         let mut actions = Vec::new();
         let mut returned = Vec::new();
         for (number, slot) in self.slots.iter_mut().enumerate() {
-            returned.extend(slot.queue.drain(..).map(|order| order.id));
+            returned.extend(slot.queue.iter().map(|order| order.id));
             if let Some(running) = slot.running.as_mut().filter(|r| r.stopping.is_none()) {
                 running.stopping = Some((now, true));
                 actions.push(SessionAction::End {
@@ -339,7 +333,8 @@ impl Session {
             }
         }
         for id in returned {
-            actions.extend(self.report(now, ended(id, AttemptEnd::Yielded)));
+            self.remove_queued(id);
+            actions.extend(self.hand_back(now, id, AttemptEnd::Yielded));
         }
         if self.connected {
             actions.push(SessionAction::Heartbeat(self.status()));
@@ -389,8 +384,23 @@ impl Session {
         self.outbox.events().is_empty() && self.slots.iter().all(is_free)
     }
 
+    /// Ends an attempt that no executor has got.
+    fn hand_back(&mut self, now: Now, id: AttemptId, end: AttemptEnd) -> Vec<SessionAction> {
+        let events = self.report(now, ended(id, end));
+        let mut actions = self.note_unstarted(now, id);
+        actions.extend(events);
+        actions
+    }
+
+    /// Returns the heartbeat that must be sent before the end of the attempt.
+    fn note_unstarted(&mut self, now: Now, id: AttemptId) -> Vec<SessionAction> {
+        self.unstarted.push(id);
+        self.step(now, SessionInput::Changed)
+    }
+
     /// Numbers an event, and sends it now or after the next connection.
-    fn report(&mut self, now: Now, event: WorkerEvent) -> Vec<SessionAction> {
+    fn report(&mut self, now: Now, mut event: WorkerEvent) -> Vec<SessionAction> {
+        self.missing_blobs.note_event(&mut event);
         self.outbox.add(event);
         self.send_waiting(now)
     }
@@ -409,36 +419,4 @@ fn send(events: Vec<Numbered>) -> Vec<SessionAction> {
 
 fn ended(id: AttemptId, end: AttemptEnd) -> WorkerEvent {
     WorkerEvent::Ended { id, end }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::dataset::BlobRef;
-    use crate::id::{Attempt, SweepId, TrialId, WallMs, WorkerId};
-
-    #[test]
-    fn an_attempt_fails_if_its_checkpoint_is_lost() {
-        let mut session = Session::new(SessionConfig::new(WorkerId(1), 1));
-        let (sweep, number, attempt) = (SweepId(0), 0, Attempt(1));
-        let trial = TrialId { sweep, number };
-        let id = AttemptId { trial, attempt };
-        let (digest, bytes) = (Digest::of(b"weights"), 7);
-        let checkpoint = Box::new(Checkpoint {
-            step: 1,
-            epoch: 1,
-            attempt,
-            manifest: None,
-            chunks: vec![BlobRef { digest, bytes }],
-            value: None,
-            written: WallMs(0),
-        });
-        session.report(Now(0), WorkerEvent::Checkpointed { id, checkpoint });
-        session.report(Now(0), ended(id, AttemptEnd::Reached));
-        session.step(Now(0), SessionInput::BlobLost { digest });
-        let events: Vec<WorkerEvent> = session.outbox.events().values().cloned().collect();
-        let failure = failed(Failure::Io, "its checkpoint is lost");
-        let expected = [ended(id, failure), ended(id, AttemptEnd::Reached)];
-        assert_eq!(events, expected);
-    }
 }

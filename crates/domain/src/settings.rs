@@ -4,10 +4,26 @@
 //! So a coordinator names the settings that it knows, and a sweep is refused if one that responds lacks a setting that it uses. In case one
 //! was away, the sweep's log entry and all snapshots with it have formats at which earlier versions stop.
 
-use crate::spec::Spec;
+mod fields;
 
-/// A name, which never changes because coordinators send it, and whether a spec uses the setting.
-type Setting = (&'static str, fn(&Spec) -> bool);
+use crate::spec::{Program, Spec};
+
+/// The first version whose coordinators know a setting.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
+pub(crate) enum Release {
+    V0_3,
+    V0_4,
+    V0_5,
+}
+
+struct Setting {
+    /// Never changes, because coordinators send it.
+    name: &'static str,
+    since: Release,
+    is_used: fn(&Spec) -> bool,
+}
 
 /// Those that a submission sets by itself.
 pub const ROWS_VERSION: &str = "train.rows_version";
@@ -15,65 +31,169 @@ pub const SMALL_CATEGORIES: &str = "train.small_categories";
 pub const DOTS_EXPONENTS: &str = "the spelling 5.0e-6 of parameters";
 pub const GPU_IN_PERCENT: &str = "resources.gpu between quarters";
 
+/// Those that bonfire adds, and that a user could not remove. They refuse no sweep, but an older coordinator stops at them.
+const RUNS_ONCE: &str = "a job without retries";
+const DEFAULT_TIME: &str = "the fleet's default of limits.time";
+/// Version 0.4.0 knows more settings than it names. It always names this one, and earlier versions never do.
+const NAMED_SINCE_0_4: &str = "parameter_file";
+const RUST_PROGRAMS: &str = "build, train.virtual_shards or checkpoint.every of a command";
+
 const KNOWN: &[Setting] = &[
-    (ROWS_VERSION, Spec::has_sharded_rows),
-    (SMALL_CATEGORIES, Spec::splits_small_categories),
-    ("checkpoint.keep.trials", |spec| {
-        spec.checkpoint.keep_trials.is_some()
-    }),
-    ("workdir", |spec| {
-        spec.program.as_ref().is_some_and(|p| p.workdir.is_some())
-    }),
-    ("metrics: tensorboard", |spec| {
-        spec.program.as_ref().is_some_and(|p| p.tensorboard)
-    }),
-    ("data.dates_version", |spec| {
-        spec.data.iter().any(|data| data.dates_version.is_some())
-    }),
-    ("data.offsets", |spec| {
-        spec.data
-            .iter()
-            .any(|data| !data.reading.offsets.is_empty())
-    }),
-    ("data.split.stratify", Spec::has_stratified_groups),
-    ("data.files", |spec| spec.file_sources().next().is_some()),
-    ("data.in_place", |spec| {
-        spec.program.as_ref().is_some_and(|p| p.reads_in_place)
-    }),
-    ("metrics: wandb", |spec| {
-        spec.program.as_ref().is_some_and(|p| p.wandb)
-    }),
-    ("parameter_file", |spec| {
-        spec.program
-            .as_ref()
-            .is_some_and(|p| p.parameter_file.is_some())
-    }),
-    (DOTS_EXPONENTS, |spec| {
-        spec.program.as_ref().is_some_and(|p| p.dots_exponents)
-    }),
-    (GPU_IN_PERCENT, |spec| spec.resources.gpu_in_percent),
-    ("resources.gpu_memory", |spec| {
-        spec.resources.gpu_memory.is_some()
-    }),
-    ("resources.gpu_numbers", |spec| spec.resources.gpu_numbers),
-    (
-        "build, train.virtual_shards or checkpoint.every of a command",
-        Spec::has_settings_for_rust,
-    ),
+    Setting {
+        name: ROWS_VERSION,
+        since: Release::V0_3,
+        is_used: Spec::has_sharded_rows,
+    },
+    Setting {
+        name: SMALL_CATEGORIES,
+        since: Release::V0_3,
+        is_used: Spec::splits_small_categories,
+    },
+    Setting {
+        name: "checkpoint.keep.trials",
+        since: Release::V0_3,
+        is_used: |spec| spec.checkpoint.keep_trials.is_some(),
+    },
+    Setting {
+        name: "workdir",
+        since: Release::V0_3,
+        is_used: |spec| program_has(spec, |program| program.workdir.is_some()),
+    },
+    Setting {
+        name: "metrics: tensorboard",
+        since: Release::V0_3,
+        is_used: |spec| program_has(spec, |program| program.tensorboard),
+    },
+    Setting {
+        name: "data.dates_version",
+        since: Release::V0_3,
+        is_used: |spec| spec.data.iter().any(|data| data.dates_version.is_some()),
+    },
+    Setting {
+        name: "data.offsets",
+        since: Release::V0_3,
+        is_used: |spec| {
+            spec.data
+                .iter()
+                .any(|data| !data.reading.offsets.is_empty())
+        },
+    },
+    Setting {
+        name: "data.split.stratify",
+        since: Release::V0_3,
+        is_used: Spec::has_stratified_groups,
+    },
+    Setting {
+        name: "data.files",
+        since: Release::V0_3,
+        is_used: |spec| spec.file_sources().next().is_some(),
+    },
+    Setting {
+        name: GPU_IN_PERCENT,
+        since: Release::V0_3,
+        is_used: |spec| spec.resources.gpu_in_percent,
+    },
+    Setting {
+        name: "resources.gpu_memory",
+        since: Release::V0_3,
+        is_used: |spec| spec.resources.gpu_memory.is_some(),
+    },
+    Setting {
+        name: "resources.gpu_numbers",
+        since: Release::V0_3,
+        is_used: |spec| spec.resources.gpu_numbers,
+    },
+    Setting {
+        name: "data.in_place",
+        since: Release::V0_4,
+        is_used: |spec| program_has(spec, |program| program.reads_in_place),
+    },
+    Setting {
+        name: "metrics: wandb",
+        since: Release::V0_4,
+        is_used: |spec| program_has(spec, |program| program.wandb),
+    },
+    Setting {
+        name: "parameter_file",
+        since: Release::V0_4,
+        is_used: |spec| program_has(spec, |program| program.parameter_file.is_some()),
+    },
+    Setting {
+        name: DOTS_EXPONENTS,
+        since: Release::V0_4,
+        is_used: |spec| program_has(spec, |program| program.dots_exponents),
+    },
+    Setting {
+        name: RUST_PROGRAMS,
+        since: Release::V0_4,
+        is_used: Spec::has_settings_for_rust,
+    },
+    Setting {
+        name: "workdir: here",
+        since: Release::V0_4,
+        is_used: Spec::runs_in_place,
+    },
+    Setting {
+        name: "the account of your token",
+        since: Release::V0_4,
+        is_used: |spec| program_has(spec, |program| program.account.is_some()),
+    },
+    Setting {
+        name: "run -i",
+        since: Release::V0_4,
+        is_used: |spec| program_has(spec, |program| program.console),
+    },
+    Setting {
+        name: RUNS_ONCE,
+        since: Release::V0_4,
+        is_used: |spec| program_has(spec, |program| program.runs_once),
+    },
+    Setting {
+        name: DEFAULT_TIME,
+        since: Release::V0_4,
+        is_used: |spec| spec.limits.is_from_fleet,
+    },
+    Setting {
+        name: "retry.lost: 100 with workdir: here",
+        since: Release::V0_5,
+        is_used: |spec| {
+            program_has(spec, |program| {
+                program.here.iter().any(|here| here.sets_default_retries)
+            })
+        },
+    },
 ];
+
+fn program_has(spec: &Spec, is_set: fn(&Program) -> bool) -> bool {
+    spec.program.as_deref().is_some_and(is_set)
+}
 
 /// The names of all of them.
 pub fn known() -> Vec<String> {
-    KNOWN.iter().map(|(name, _)| (*name).to_owned()).collect()
+    KNOWN
+        .iter()
+        .map(|setting| setting.name.to_owned())
+        .collect()
 }
 
-/// The names of those that a spec uses.
-pub fn used_by(spec: &Spec) -> impl Iterator<Item = &'static str> {
-    let used = KNOWN
+/// Whether [`check`] could refuse a spec.
+pub fn needs_check(spec: &Spec) -> bool {
+    chosen_in(spec).next().is_some()
+}
+
+fn chosen_in(spec: &Spec) -> impl Iterator<Item = &'static Setting> {
+    KNOWN.iter().filter(|setting| {
+        ![RUNS_ONCE, DEFAULT_TIME].contains(&setting.name) && (setting.is_used)(spec)
+    })
+}
+
+/// The oldest version that knows all settings of a spec; `None` if the spec has no newer setting.
+pub(crate) fn release_needed(spec: &Spec) -> Option<Release> {
+    KNOWN
         .iter()
-        .copied()
-        .filter(move |(_, is_used)| is_used(spec));
-    used.map(|(name, _)| name)
+        .filter(|setting| (setting.is_used)(spec))
+        .map(|setting| setting.since)
+        .max()
 }
 
 /// Checks that a coordinator can run a spec.
@@ -84,8 +204,12 @@ pub fn used_by(spec: &Spec) -> impl Iterator<Item = &'static str> {
 /// # Errors
 /// The first setting that it lacks, and what to do.
 pub fn check(spec: &Spec, coordinator: &str, known: &[String]) -> Result<(), String> {
-    match used_by(spec).find(|name| !known.iter().any(|known| known == name)) {
-        Some(name) => Err(format!(
+    let names = |name: &str| known.iter().any(|known| known == name);
+    let knows = |setting: &Setting| {
+        names(setting.name) || (setting.since == Release::V0_4 && names(NAMED_SINCE_0_4))
+    };
+    match chosen_in(spec).find(|setting| !knows(setting)) {
+        Some(Setting { name, .. }) => Err(format!(
             "{coordinator} is an older version of bonfire, and would ignore {name}: upgrade it, or remove that setting"
         )),
         None => Ok(()),

@@ -12,6 +12,7 @@ use bonfire_domain::{Cluster, Digest, Suggester, SweepId};
 
 use crate::executor::objective;
 use crate::node::Node;
+use crate::outage::DELETED;
 use crate::world::World;
 
 /// Whether the run is complete: faults are over, all nodes are up and equal, all submitted sweeps have ended, unused blobs are deleted, and
@@ -65,7 +66,7 @@ pub(crate) fn check_while_running(world: &World<'_>) -> Result<(), String> {
         return Ok(());
     };
     for name in &world.acknowledged {
-        if cluster.sweep_named(name).is_none() {
+        if cluster.sweep_named(name).is_none() && !name.starts_with(DELETED) {
             return Err(format!("I1: acknowledged sweep {name} is gone"));
         }
     }
@@ -137,7 +138,7 @@ fn check_slots(world: &World<'_>, sweep: &Sweep) -> Result<(), String> {
 }
 
 fn is_search(sweep: &Sweep) -> bool {
-    !is_server(&sweep.spec) && !is_job(&sweep.spec)
+    sweep.spec.search.is_some() && !is_server(&sweep.spec) && !is_job(&sweep.spec)
 }
 
 /// Checks at the end of the run.
@@ -219,7 +220,7 @@ pub(crate) fn check_at_end(world: &mut World<'_>) -> Result<(), String> {
 }
 
 /// Maximum number of blobs that an attempt can leave without a reference: one for each checkpoint, and trials have at most 9 epochs. The
-/// second blob of a checkpoint is shared.
+/// other blobs of a checkpoint are shared.
 const ORPHANS_PER_ATTEMPT: u64 = 9;
 
 /// Checks that the leader's disk has no blobs without a reference, except for uploads whose checkpoint was never accepted.

@@ -1,4 +1,4 @@
-//! A simulated executor: trains a no-op trial in virtual time, epoch by epoch.
+//! A simulated executor: trains a no-op trial or a script in virtual time, epoch by epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +24,19 @@ pub struct RunningAttempt {
     /// Metrics that requirements and further objectives use.
     reported_metrics: BTreeSet<String>,
     pub stop: Stop,
+    /// `None` for a no-op trial.
+    pub script: Option<Script>,
+}
+
+/// A program with the command `[train, HABIT, MILLISECONDS PER EPOCH]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Script {
+    /// `saves`: a checkpoint after each epoch.
+    Saves,
+    /// `lags`: the value of each checkpoint comes two epochs after the save.
+    Lags,
+    /// `unsaved`: writes only files that the fleet does not know.
+    Unsaved,
 }
 
 /// Whether an attempt was told to stop.
@@ -39,11 +52,12 @@ pub fn objective(x: f64, epoch: u64) -> f64 {
     (x - 0.3) * (x - 0.3) + 1.0 / epoch as f64
 }
 
-/// The blobs of a checkpoint: one of its own, and one shared with every third checkpoint of the sweep.
-pub fn chunks(trial: TrialId, epoch: u64) -> Vec<BlobRef> {
-    let unique = format!("{}/{}@{epoch}", trial.sweep.0, trial.number);
+/// The blobs of a checkpoint: one shared with all sweeps, one shared with every third checkpoint of the sweep, and one of its own.
+fn chunks(trial: TrialId, epoch: u64) -> Vec<BlobRef> {
+    let common = format!("epoch {epoch}");
     let shared = format!("{} at {}", trial.sweep.0, epoch % 3);
-    [unique, shared]
+    let unique = format!("{}/{}@{epoch}", trial.sweep.0, trial.number);
+    [common, shared, unique]
         .iter()
         .map(|text| BlobRef {
             digest: Digest::of(text.as_bytes()),
@@ -53,24 +67,32 @@ pub fn chunks(trial: TrialId, epoch: u64) -> Vec<BlobRef> {
 }
 
 impl RunningAttempt {
-    /// Starts an attempt. Returns `None` if the spec is not that of a no-op trial.
-    pub fn begin(order: &StartOrder) -> Option<RunningAttempt> {
-        let spec = Spec::from_canonical(&order.spec).ok()?;
-        if spec.program.is_some() {
-            return None;
-        }
+    /// Starts an attempt. Returns `None` for other programs, such as servers.
+    pub fn begin(spec: &Spec, order: &StartOrder) -> Option<RunningAttempt> {
         let budget = spec.budget();
-        let checkpoint_every = spec.checkpoint.every;
         let metrics = spec.secondary_metrics().into_iter().map(str::to_owned);
         let reported_metrics = metrics.collect();
-        let trial = spec.with_parameters(&order.parameters).ok()?;
-        let ModelSpec::Noop { x, sleep_ms } = trial.model else {
-            return None;
+        let (script, x, epoch_ms) = match &spec.program {
+            Some(program) => {
+                let script = match program.command.get(1)?.as_str() {
+                    "saves" => Script::Saves,
+                    "lags" => Script::Lags,
+                    "unsaved" => Script::Unsaved,
+                    _ => return None,
+                };
+                (Some(script), 0.5, program.command.get(2)?.parse().ok()?)
+            }
+            None => match spec.with_parameters(&order.parameters).ok()?.model {
+                ModelSpec::Noop { x, sleep_ms } => (None, x, sleep_ms.0),
+                _ => return None,
+            },
         };
+        let checkpoint_every = script.map_or(spec.checkpoint.every, |_| Period::Epochs(1));
         Some(RunningAttempt {
             id: order.id,
             x,
-            epoch_ms: sleep_ms.0,
+            epoch_ms,
+            script,
             epoch: order.from.as_ref().map_or(0, |c| c.epoch),
             target_epoch: order.target_epoch,
             checkpoint_every,
@@ -78,6 +100,15 @@ impl RunningAttempt {
             reported_metrics,
             stop: Stop::No,
         })
+    }
+
+    /// The step and the value of the earlier checkpoint whose validation has just ended.
+    pub fn late_value(&self) -> Option<(u64, f64)> {
+        let step = self
+            .epoch
+            .checked_sub(2)
+            .filter(|_| self.script == Some(Script::Lags))?;
+        Some((step, objective(self.x, step)))
     }
 
     /// Completes the current epoch. Returns the executor's events, and whether the attempt has ended.
@@ -108,7 +139,8 @@ impl RunningAttempt {
         let every = self.checkpoint_every;
         let is_due = matches!(every, Period::Epochs(n) if self.epoch.is_multiple_of(u64::from(n)));
         let is_rung = self.epoch == self.target_epoch && self.target_epoch < self.budget;
-        if is_due || is_rung || self.stop == Stop::AfterCheckpoint {
+        let can_save = self.script != Some(Script::Unsaved);
+        if can_save && (is_due || is_rung || self.stop == Stop::AfterCheckpoint) {
             events.push(WorkerEvent::Checkpointed {
                 id,
                 checkpoint: Box::new(Checkpoint {
@@ -117,7 +149,7 @@ impl RunningAttempt {
                     attempt: id.attempt,
                     manifest: None,
                     chunks: chunks(id.trial, self.epoch),
-                    value: Some(value),
+                    value: Some(value).filter(|_| self.script != Some(Script::Lags)),
                     written: wall,
                 }),
             });

@@ -152,7 +152,7 @@ impl TableFleet {
         let trainer = Trainer::new(spec, table, setting.mtbf_ms.is_some());
         let config = LeaderConfig {
             // Heartbeats are not simulated: a worker is alive as long as its stream is open.
-            silent_ms_max: u64::MAX,
+            timeouts: bonfire_domain::leader::WorkerTimeouts::WITHOUT_HEARTBEATS,
             blames_machines: false,
             ..LeaderConfig::default()
         };
@@ -482,7 +482,8 @@ impl TableFleet {
         let worker = self.workers[index].id;
         self.positions.remove(&worker);
         self.inbox.push_back(Input::Disconnected { worker });
-        self.queue.after(self.config.reconnect_ms_max, Event::Tick);
+        self.queue
+            .after(self.config.timeouts.closed_ms, Event::Tick);
         self.queue.after(RETURN_MS, Event::Return { index });
     }
 }

@@ -1,5 +1,7 @@
 //! Describes a simulated run.
 
+use crate::outage::Incident;
+
 /// Bugs that the simulation must find. They are planted in the code around the state machines, only to test the tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlantedBug {
@@ -29,6 +31,16 @@ pub enum PlantedBug {
     TakesStartedForReady,
     /// A retraining registers its version even if its record has changed since it was read.
     RegistersWithoutRevision,
+    /// A worker that has sent blobs again also reports its earlier checkpoints again.
+    ReportsOldCheckpoints,
+    /// The workers of a shared checkpoint do not claim their blobs.
+    ClaimsNoBlobs,
+    /// Every worker is lost after ten seconds.
+    TakesSilenceForDeath,
+    /// Every worker gets two minutes.
+    WaitsForDeadWorkers,
+    /// A new worker leaves the programs of its predecessor running.
+    KillsNoLeftovers,
 }
 
 impl PlantedBug {
@@ -66,6 +78,10 @@ pub struct Faults {
     pub executor_kill_permille: u32,
     /// Broken connections between workers and nodes.
     pub break_permille: u32,
+    /// Links of workers that fall silent for up to 15 s.
+    pub cut_permille: u32,
+    /// The longest upload of one blob.
+    pub upload_ms_max: u64,
     /// Messages between nodes that are lost. Equally many are doubled.
     pub peer_lost_permille: u32,
     /// How often a node is cut off from the others for a while.
@@ -83,6 +99,8 @@ impl Faults {
         worker_crash_permille: 0,
         executor_kill_permille: 0,
         break_permille: 0,
+        cut_permille: 0,
+        upload_ms_max: 0,
         peer_lost_permille: 0,
         partition_permille: 0,
         until_ms: 0,
@@ -96,6 +114,8 @@ impl Faults {
         worker_crash_permille: 100,
         executor_kill_permille: 150,
         break_permille: 100,
+        cut_permille: 10,
+        upload_ms_max: 60,
         peer_lost_permille: 30,
         partition_permille: 100,
         until_ms: 30_000,
@@ -108,6 +128,7 @@ impl Faults {
         worker_crash_permille: 0,
         executor_kill_permille: 0,
         break_permille: 0,
+        cut_permille: 0,
         ..Faults::ROUGH
     };
 }
@@ -130,6 +151,10 @@ pub struct Scenario {
     /// From when alerts ask for each retraining. They search with the first of `specs`.
     pub retrainings: Vec<u64>,
     pub faults: Faults,
+    /// A fault whose cost is checked. The other faults must be off.
+    pub incident: Option<Incident>,
+    pub tick_ms: u64,
+    pub heartbeat_ms: u64,
     /// Whether a user pauses and resumes the first sweep.
     pub pause: bool,
     pub bug: Option<PlantedBug>,
@@ -154,6 +179,9 @@ impl Scenario {
             deployment: Vec::new(),
             retrainings: Vec::new(),
             faults: Faults::ROUGH,
+            incident: None,
+            tick_ms: 100,
+            heartbeat_ms: 500,
             pause: seed.is_multiple_of(3),
             bug: None,
             snapshot_log_bytes: 4_096,

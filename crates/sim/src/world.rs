@@ -2,24 +2,32 @@
 
 mod blobs;
 mod clients;
+mod costs;
+mod cuts;
 mod deployment;
+mod event;
+mod faults;
 mod network;
 mod node_side;
 mod retraining;
+mod uploads;
 mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::blobs::Disk;
 use self::clients::Clients;
+use self::costs::Costs;
+use self::cuts::Cut;
 use self::deployment::Deployment;
+use self::event::{Event, FromWorker};
+use self::network::Connection;
 use self::retraining::Retrainings;
 use bonfire_consensus::{Input as LogInput, MemoryLog};
 use bonfire_domain::command::SweepAction;
-use bonfire_domain::leader::{Action, Input, Time};
-use bonfire_domain::order::{Order, WorkerEvent, WorkerStatus};
+use bonfire_domain::leader::{Input, Time};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
-use bonfire_domain::{Cluster, Digest, Now, Slot, WallMs, WorkerId, invariant, spec};
+use bonfire_domain::{Cluster, Now, WallMs, WorkerId, invariant, spec};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
@@ -52,6 +60,12 @@ pub struct Report {
     pub worker_crashes: u32,
     pub executor_kills: u32,
     pub messages_lost: u32,
+    pub cuts: u32,
+    pub elections: u32,
+    /// How often a worker was to send blobs again.
+    pub uploads_again: u32,
+    /// Paused jobs in place that their owner has continued.
+    pub continued_by_owner: u32,
     /// Reads by clients, if there are several nodes.
     pub reads: u32,
     pub attempts: u32,
@@ -62,92 +76,6 @@ pub struct Report {
     pub servers_stopped: u32,
     /// Versions that retrainings have registered.
     pub versions: u32,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) enum FromWorker {
-    Hello(WorkerStatus),
-    Heartbeat(WorkerStatus),
-    Events(Vec<(u64, WorkerEvent)>),
-}
-
-/// An event in virtual time. Nodes, workers and specs are named by their index in [`World`].
-#[derive(Debug)]
-pub(crate) enum Event {
-    Tick,
-    /// Random faults happen.
-    InjectFaults,
-    CheckAll,
-    StartNode {
-        node_index: usize,
-    },
-    /// A message from one node to another arrives.
-    Peer {
-        from: usize,
-        to: usize,
-        message: Vec<u8>,
-    },
-    /// A client starts to read the state.
-    Read,
-    Synced {
-        node_index: usize,
-        incarnation: u64,
-        batch: u64,
-    },
-    Suggest {
-        node_index: usize,
-        incarnation: u64,
-        action: Action,
-    },
-    DeleteBlobs {
-        node_index: usize,
-        incarnation: u64,
-        chunks: Vec<Digest>,
-    },
-    Submit {
-        spec_index: usize,
-    },
-    Control {
-        action: SweepAction,
-    },
-    StartWorker {
-        worker_index: usize,
-    },
-    Connect {
-        worker_index: usize,
-        worker: WorkerId,
-    },
-    /// A message from a worker arrives at its node.
-    ToNode {
-        worker_index: usize,
-        connection: u64,
-        message: Box<FromWorker>,
-    },
-    /// An order arrives at a worker.
-    ToWorker {
-        worker_index: usize,
-        connection: u64,
-        order: Order,
-    },
-    /// An executor is ready.
-    Ready {
-        worker_index: usize,
-        worker: WorkerId,
-        slot: Slot,
-    },
-    /// An attempt completes an epoch.
-    Epoch {
-        worker_index: usize,
-        slot: Slot,
-        incarnation: u64,
-    },
-    /// An event of an executor is passed on, after the blobs of its checkpoint were uploaded.
-    Upload {
-        worker_index: usize,
-        worker: WorkerId,
-        slot: Slot,
-        event: Box<WorkerEvent>,
-    },
 }
 
 /// The machine of a coordinator.
@@ -169,11 +97,15 @@ pub(crate) struct World<'a> {
     /// The node that is cut off from the others, and the end of that.
     partition: Option<(usize, u64)>,
     pub workers: Vec<Worker>,
-    /// The indices of the worker and the node of each open connection.
-    connections: BTreeMap<u64, (usize, usize)>,
+    /// By the index of the worker.
+    cuts: Vec<Cut>,
+    costs: Costs,
+    connections: BTreeMap<u64, Connection>,
     next_connection: u64,
     next_worker: u64,
     next_incarnation: u64,
+    /// The log indices of the nodes at the last check.
+    checked: Vec<u64>,
     clients: Clients,
     pub deployment: Deployment,
     pub retrainings: Retrainings,
@@ -201,7 +133,16 @@ impl<'a> World<'a> {
             .specs
             .iter()
             .map(|text| {
-                spec::check(text.as_bytes(), &[]).map_err(|problems| format!("{problems:?}"))
+                let mut spec = spec::check(text.as_bytes(), &[])
+                    .map_err(|problems| format!("{problems:?}"))?;
+                if let Some(here) = spec
+                    .program
+                    .as_mut()
+                    .and_then(|program| program.here.as_mut())
+                {
+                    here.folder = format!("/{}", spec.name);
+                }
+                Ok(spec)
             })
             .collect();
         let mut world = World {
@@ -212,9 +153,12 @@ impl<'a> World<'a> {
             partition: None,
             workers: Vec::new(),
             connections: BTreeMap::new(),
+            cuts: vec![Cut::default(); scenario.workers as usize],
+            costs: Costs::default(),
             next_connection: 0,
             next_worker: 0,
             next_incarnation: 0,
+            checked: Vec::new(),
             clients: Clients::default(),
             deployment: Deployment::default(),
             retrainings: Retrainings::default(),
@@ -225,11 +169,13 @@ impl<'a> World<'a> {
         for node_index in 0..scenario.nodes {
             world.queue.after(0, Event::StartNode { node_index });
         }
-        if scenario.nodes > 1 {
+        if let Some(incident) = &scenario.incident {
+            world.queue.at(incident.at_ms, Event::StartIncident);
+        } else if scenario.nodes > 1 {
             world.queue.after(100, Event::Read);
         }
         for worker_index in 0..scenario.workers as usize {
-            let worker = world.new_worker();
+            let worker = world.new_worker(None);
             world.workers.push(worker);
             world.queue.after(5, Event::StartWorker { worker_index });
         }
@@ -253,6 +199,7 @@ impl<'a> World<'a> {
         while let Some(event) = self.queue.pop() {
             self.report.events += 1;
             self.report.ended_ms = self.queue.now();
+            let is_tick = matches!(event, Event::Tick);
             self.handle_event(event)?;
             if self.queue.now() > self.scenario.horizon_ms {
                 return Err(format!(
@@ -260,7 +207,8 @@ impl<'a> World<'a> {
                     check::describe_unfinished(self)
                 ));
             }
-            if check::is_over(self) {
+            if is_tick && check::is_over(self) {
+                self.check_costs()?;
                 check::check_at_end(self)?;
                 return Ok(self.report.clone());
             }
@@ -302,18 +250,15 @@ impl<'a> World<'a> {
         has_faults && self.draw(1_000) < u64::from(permille)
     }
 
-    fn new_worker(&mut self) -> Worker {
+    fn new_worker(&mut self, replaces: Option<WorkerId>) -> Worker {
         self.next_worker += 1;
-        let Scenario {
-            slots, resend_ms, ..
-        } = *self.scenario;
-        Worker::start(WorkerId(self.next_worker), slots, resend_ms)
+        Worker::start(WorkerId(self.next_worker), replaces, self.scenario)
     }
 
     fn handle_event(&mut self, event: Event) -> Result<(), String> {
         match event {
             Event::Tick => {
-                self.queue.after(100, Event::Tick);
+                self.queue.after(self.scenario.tick_ms, Event::Tick);
                 for node_index in 0..self.machines.len() {
                     self.step_host(node_index, LogInput::Tick)?;
                     self.step_leader(node_index, Input::Tick)?;
@@ -327,10 +272,27 @@ impl<'a> World<'a> {
             Event::InjectFaults => {
                 self.queue.after(1_000, Event::InjectFaults);
                 self.inject_faults()?;
+                self.act_as_owner()?;
             }
+            Event::StartIncident => self.start_incident()?,
+            Event::CrashLeader => {
+                if let Some(leader) = self.leader() {
+                    self.crash_node(leader);
+                }
+            }
+            Event::WorkerPingFails {
+                worker_index,
+                connection,
+            } => self.fail_worker_ping(worker_index, connection),
+            Event::NodePingFails { connection } => self.break_connection(connection)?,
             Event::CheckAll => {
                 self.queue.after(1_000, Event::CheckAll);
-                check::check_while_running(self)?;
+                // During a long cut, the state hardly ever changes.
+                let applied: Vec<u64> = self.nodes().map(Node::index).collect();
+                if applied != self.checked || self.scenario.incident.is_none() {
+                    self.checked = applied;
+                    check::check_while_running(self)?;
+                }
             }
             Event::StartNode { node_index } => self.start_node(node_index)?,
             Event::Peer { from, to, message } => {
@@ -362,23 +324,7 @@ impl<'a> World<'a> {
             }
             Event::Submit { spec_index } => self.submit(spec_index)?,
             Event::Control { action } => self.control(action)?,
-            Event::StartWorker { worker_index } => {
-                let worker = self.workers[worker_index].id;
-                for slot in 0..self.scenario.slots {
-                    let slot = Slot(slot);
-                    let ready = Event::Ready {
-                        worker_index,
-                        worker,
-                        slot,
-                    };
-                    self.queue.after(20, ready);
-                }
-                let connect = Event::Connect {
-                    worker_index,
-                    worker,
-                };
-                self.queue.after(5, connect);
-            }
+            Event::StartWorker { worker_index } => self.start_worker(worker_index),
             Event::Connect {
                 worker_index,
                 worker,
@@ -393,7 +339,7 @@ impl<'a> World<'a> {
                 connection,
                 order,
             } if self.workers[worker_index].connection == Some(connection) => {
-                self.step_session(worker_index, SessionInput::Order(order))?;
+                self.receive_at_worker(worker_index, order)?;
             }
             Event::Ready {
                 worker_index,
@@ -407,47 +353,8 @@ impl<'a> World<'a> {
                 slot,
                 incarnation,
             } => self.finish_epoch(worker_index, slot, incarnation)?,
-            Event::Upload {
-                worker_index,
-                worker,
-                slot,
-                event,
-            } if self.workers[worker_index].id == worker => {
-                self.upload(worker_index, slot, *event)?;
-            }
+            Event::Transfer(transfer) => self.transfer(transfer)?,
             _ => {}
-        }
-        Ok(())
-    }
-
-    fn inject_faults(&mut self) -> Result<(), String> {
-        let faults = self.scenario.faults;
-        for node in 0..self.machines.len() {
-            if self.machines[node].node.is_some() && self.chance(faults.node_crash_permille) {
-                self.crash_node(node);
-            }
-        }
-        if self.machines.len() > 1 && self.chance(faults.partition_permille) {
-            let node = self.draw(self.machines.len() as u64) as usize;
-            let end = self.queue.now() + 1_000 + self.draw(8_000);
-            self.partition = Some((node, end));
-        }
-        for worker in 0..self.workers.len() {
-            if self.chance(faults.worker_crash_permille) {
-                self.crash_worker(worker)?;
-            }
-            if self.chance(faults.executor_kill_permille) {
-                self.report.executor_kills += 1;
-                let slot = Slot(self.draw(u64::from(self.scenario.slots)) as u16);
-                self.kill_executor(worker, slot)?;
-            }
-        }
-        if self.chance(faults.break_permille) {
-            let open: Vec<u64> = self.connections.keys().copied().collect();
-            if !open.is_empty() {
-                let i = self.draw(open.len() as u64) as usize;
-                self.break_connection(open[i])?;
-            }
         }
         Ok(())
     }

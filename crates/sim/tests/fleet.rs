@@ -5,8 +5,8 @@
 
 use bonfire_sim::{Faults, PlantedBug, Scenario, plain_spec, run, scheduled_spec};
 
-/// The seeds of a normal test run. `BONFIRE_SIM_SEEDS=first..last` sets others.
-fn seeds() -> std::ops::Range<u64> {
+/// The first `count` seeds in a normal test run. `BONFIRE_SIM_SEEDS=first..last` sets others.
+pub fn seeds(count: u64) -> std::ops::Range<u64> {
     let parse = |text: String| -> Option<std::ops::Range<u64>> {
         let (first, last) = text.split_once("..")?;
         Some(first.parse().ok()?..last.parse().ok()?)
@@ -14,7 +14,7 @@ fn seeds() -> std::ops::Range<u64> {
     std::env::var("BONFIRE_SIM_SEEDS")
         .ok()
         .and_then(parse)
-        .unwrap_or(0..12)
+        .unwrap_or(0..count)
 }
 
 /// Every tenth of these seeds, or all of them in a soak that sets `BONFIRE_SIM_SEEDS`.
@@ -40,7 +40,7 @@ fn a_fleet_without_faults_finishes_quickly() {
 fn frequent_faults_break_no_invariant() {
     let mut crashes = 0;
     // With seed 1995, a worker is lost while it stops a recalled trial.
-    for seed in seeds().chain([1995]) {
+    for seed in seeds(12).chain([1995]) {
         match run(&Scenario::rough(seed)) {
             Ok(report) => {
                 crashes += report.node_crashes + report.worker_crashes + report.executor_kills;
@@ -173,7 +173,7 @@ fn the_same_seed_gives_the_same_run() {
 #[test]
 fn frequent_faults_of_three_nodes_break_no_invariant() {
     let mut reads = 0;
-    for seed in seeds() {
+    for seed in seeds(12) {
         match run(&Scenario::replicated(seed)) {
             Ok(report) => reads += report.reads,
             Err(violation) => panic!("{violation}"),
@@ -184,8 +184,8 @@ fn frequent_faults_of_three_nodes_break_no_invariant() {
 
 #[test]
 fn a_new_leader_restarts_no_trial() {
-    let last = seeds().end * 4;
-    for seed in seeds().start * 4..last {
+    let last = seeds(12).end * 4;
+    for seed in seeds(12).start * 4..last {
         if let Err(violation) = run(&Scenario::takeovers(seed)) {
             panic!("{violation}");
         }
@@ -195,9 +195,10 @@ fn a_new_leader_restarts_no_trial() {
 /// 300 seeds. To save time, a seed that is known to show the bug comes first.
 fn seeds_to_find(bug: PlantedBug) -> impl Iterator<Item = u64> {
     let first = match bug {
-        PlantedBug::AnswersEarly => 25,
-        PlantedBug::DeletesWithoutCondemning => 67,
-        PlantedBug::ReadsWithoutQuorum => 8,
+        PlantedBug::AnswersEarly => 48,
+        PlantedBug::DeletesWithoutCondemning => 69,
+        PlantedBug::ReadsWithoutQuorum => 70,
+        PlantedBug::ReplaysDeletions => 9,
         _ => 0,
     };
     (first..300).chain(0..first)
@@ -218,7 +219,6 @@ fn check_finds(bug: PlantedBug) {
     for seed in seeds_to_find(bug) {
         let planted = Scenario {
             bug: Some(bug),
-            horizon_ms: 300_000,
             faults,
             ..Scenario::rough(seed)
         };
@@ -255,7 +255,6 @@ fn planted_bugs_of_several_nodes_are_found() {
         let found = seeds_to_find(bug).find_map(|seed| {
             let planted = Scenario {
                 bug: Some(bug),
-                horizon_ms: 300_000,
                 ..scenario(seed)
             };
             run(&planted).err()

@@ -5,6 +5,7 @@ mod fleet;
 mod lab;
 mod limits;
 mod machines;
+mod outages;
 mod pools;
 mod requirements;
 mod table_fleet;

@@ -275,6 +275,7 @@ impl From<WorkerStatus> for pb::WorkerStatus {
             troubles: status.troubles.into_iter().map(Into::into).collect(),
             disk_full: status.disk_full,
             disk_error: cut(status.disk_error, DETAIL_BYTES_MAX),
+            unstarted: status.unstarted.into_iter().map(Into::into).collect(),
             waiting_for_disk: status
                 .waiting_for_disk
                 .into_iter()
@@ -300,6 +301,11 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
         check_max("status.gpus", m.gpus.len(), SLOTS_MAX)?;
         check_max("status.uploading", m.uploading.len(), RUNNING_MAX)?;
         let uploading = m.uploading.into_iter().map(TryInto::try_into);
+        check_max("status.unstarted", m.unstarted.len(), RUNNING_MAX)?;
+        let unstarted = m
+            .unstarted
+            .into_iter()
+            .map(|attempt| attempt_id("status.unstarted", Some(attempt)));
         let waiting = m.waiting_for_disk;
         check_max("status.waiting_for_disk", waiting.len(), RUNNING_MAX)?;
         check_max("status.unreachable", m.unreachable.len(), RUNNING_MAX)?;
@@ -323,6 +329,7 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
             troubles: super::trouble::troubles(m.troubles)?,
             disk_full: m.disk_full,
             disk_error: text("status.disk_error", m.disk_error, DETAIL_BYTES_MAX)?,
+            unstarted: unstarted.collect::<Result<_, _>>()?,
             waiting_for_disk: waiting.collect::<Result<_, _>>()?,
             unreachable: unreachable.collect::<Result<_, _>>()?,
             listening: m

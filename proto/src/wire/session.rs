@@ -10,6 +10,9 @@ use super::{
 };
 use crate::pb;
 
+/// Maximum number of addresses in a [`Welcome`].
+const COORDINATORS_MAX: usize = 256;
+
 /// Messages from a worker.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FromWorker {
@@ -48,6 +51,8 @@ pub struct Welcome {
     pub report_points_max: u32,
     /// Maximum size of an encoded batch.
     pub report_bytes_max: u64,
+    /// The addresses of all coordinators, if there are several.
+    pub coordinators: Vec<String>,
 }
 
 impl From<FromWorker> for pb::FromWorker {
@@ -118,6 +123,7 @@ impl From<ToWorker> for pb::ToWorker {
                     version: w.version,
                     report_points_max: w.report_points_max,
                     report_bytes_max: w.report_bytes_max,
+                    coordinators: w.coordinators,
                 }),
                 ToWorker::Order(order) => order.into(),
                 ToWorker::Farewell { reason } => Message::Farewell(pb::Farewell { reason }),
@@ -135,6 +141,7 @@ impl TryFrom<pb::ToWorker> for ToWorker {
                 version: text("welcome.version", m.version, NAME_BYTES_MAX)?,
                 report_points_max: m.report_points_max,
                 report_bytes_max: m.report_bytes_max,
+                coordinators: coordinators(m.coordinators)?,
             }),
             Message::Start(m) => ToWorker::Order(Order::Start(Box::new(m.try_into()?))),
             Message::Stop(m) => ToWorker::Order(order::stop(m)?),
@@ -165,6 +172,15 @@ impl TryFrom<pb::ToWorker> for ToWorker {
             },
         })
     }
+}
+
+fn coordinators(addresses: Vec<String>) -> Result<Vec<String>, WireError> {
+    let field = "welcome.coordinators";
+    check_max(field, addresses.len(), COORDINATORS_MAX)?;
+    addresses
+        .into_iter()
+        .map(|address| text(field, address, DETAIL_BYTES_MAX))
+        .collect()
 }
 
 #[cfg(test)]
@@ -214,6 +230,7 @@ mod tests {
             disk_full: true,
             disk_error: "/data: Read-only file system".into(),
             waiting_for_disk: vec![ID],
+            unstarted: vec![ID],
             uploading: vec![bonfire_domain::order::Uploading {
                 id: ID,
                 left_bytes: 1 << 40,

@@ -14,7 +14,7 @@ use super::error::WorkerError;
 use super::outputs::tidy_folder;
 use super::unsent::{Unsent, UnsentFile};
 use crate::config::WorkerConfig;
-use crate::protocol::leftovers::kill_leftovers;
+use crate::protocol::leftovers::{kill_leftovers, marked};
 
 /// The folders with users' data, programs and checkpoints.
 const PRIVATE_FOLDERS: [&str; 3] = ["cache", "spool", "environments"];
@@ -72,6 +72,17 @@ impl DataFolder {
         replace_owner(self.ownership.lock_file(), worker)
             .map_err(failed_at(self.path.join(LOCK_FILE)))
     }
+}
+
+/// The last worker of a data folder on this machine, if none of its programs runs. The caller must know that the worker itself has ended.
+pub fn worker_without_leftovers(dir: &Path) -> Option<WorkerId> {
+    let id = std::fs::read_to_string(dir.join(LOCK_FILE))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()?;
+    let spool = std::path::absolute(dir.join("spool")).ok()?;
+    marked(&spool).is_empty().then_some(WorkerId(id))
 }
 
 fn failed_at(path: PathBuf) -> impl FnOnce(io::Error) -> WorkerError {

@@ -2,10 +2,10 @@
 //!
 //! Lost connections are opened again, with increasing pauses between the attempts.
 
+pub mod addresses;
 pub mod event_queue;
 pub mod reports;
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bonfire_domain::AttemptId;
@@ -21,6 +21,7 @@ use bonfire_proto::{FromWorker, ToWorker, Token};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::addresses::CoordinatorAddresses;
 use self::reports::Reports;
 use crate::machine::{clock, remedy};
 
@@ -59,11 +60,9 @@ pub struct Link {
 impl Link {
     /// Connects to the first of `addresses` that answers.
     ///
-    /// - `address_file`: see [`WorkerConfig`](crate::WorkerConfig).
     /// - `status`: what the worker runs, for the first hello message.
     pub fn start(
-        addresses: Vec<String>,
-        address_file: Option<PathBuf>,
+        addresses: CoordinatorAddresses,
         token: Token,
         info: WorkerInfo,
         status: WorkerStatus,
@@ -75,7 +74,6 @@ impl Link {
         let status = Arc::new(Mutex::new(status));
         let task = ControlTask {
             addresses,
-            address_file,
             token,
             info,
             status: Arc::clone(&status),
@@ -136,8 +134,7 @@ impl Link {
 }
 
 struct ControlTask {
-    addresses: Vec<String>,
-    address_file: Option<PathBuf>,
+    addresses: CoordinatorAddresses,
     token: Token,
     info: WorkerInfo,
     status: Arc<Mutex<WorkerStatus>>,
@@ -198,7 +195,7 @@ impl ControlTask {
 
     async fn open(&self) -> Result<(SessionSender, SessionReceiver), ClientError> {
         let had_connection = self.upstream_sender.borrow().is_some();
-        let addresses = self.current_addresses();
+        let addresses = self.addresses.current();
         let fleet = match had_connection {
             true => client::reconnect(&addresses, &self.token).await?,
             false => client::connect(&addresses, &self.token).await?,
@@ -215,17 +212,9 @@ impl ControlTask {
         Ok(stream)
     }
 
-    fn current_addresses(&self) -> Vec<String> {
-        let file = self.address_file.as_ref();
-        match file.and_then(|file| std::fs::read_to_string(file).ok()) {
-            Some(address) => vec![address.trim().to_owned()],
-            None => self.addresses.clone(),
-        }
-    }
-
     /// Transfers messages in both directions until the stream ends; `None` if the agent has ended.
     async fn transfer(
-        &self,
+        &mut self,
         sender: SessionSender,
         mut receiver: SessionReceiver,
         to_send: &mut mpsc::Receiver<FromWorker>,
@@ -254,6 +243,7 @@ impl ControlTask {
                         Ok(Some(ToWorker::Order(order))) => LinkEvent::Order(Box::new(order)),
                         Ok(Some(ToWorker::Welcome(welcome))) => {
                             tracing::info!(version = welcome.version, "connected to the coordinator");
+                            self.addresses.learn(welcome.coordinators);
                             continue;
                         }
                         Ok(Some(ToWorker::Farewell { reason })) => return Some(reason),

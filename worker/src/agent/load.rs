@@ -187,7 +187,12 @@ impl Loader {
             None => (Vec::new(), None),
         };
         if let Some(program) = program.as_mut().filter(|_| order.members.len() > 1) {
-            program.blobs = Some(blob_server.insert(self.start_blob_server()?).socket.clone());
+            program.blobs = Some(
+                blob_server
+                    .insert(self.start_blob_server(Some(order.id))?)
+                    .socket
+                    .clone(),
+            );
         }
         let mut folder = None;
         if let Some((local, program)) = program.as_mut().zip(spec.program.as_ref()) {
@@ -274,10 +279,12 @@ impl Loader {
         Ok(pin.map(|pin| pins.push(pin)).is_some())
     }
 
-    fn start_blob_server(&self) -> Result<BlobServer, AttemptEnd> {
+    /// `claimant`: the attempt, if the server uploads parts of its shared checkpoints.
+    fn start_blob_server(&self, claimant: Option<AttemptId>) -> Result<BlobServer, AttemptEnd> {
         let (spool, gone) = (self.host.spool.clone(), Arc::clone(&self.gone));
         let progress = self.progress.clone();
-        let fetcher = self.fetcher.with_progress(move |_| progress.touch());
+        let mut fetcher = self.fetcher.with_progress(move |_| progress.touch());
+        fetcher.claimant = claimant;
         BlobServer::start(fetcher, spool, gone).map_err(|e| {
             failed(
                 Failure::Io,

@@ -192,6 +192,7 @@ impl Agent {
                 () = shutdown.cancelled(), if drain_deadline.is_none() => {
                     tracing::info!("shutting down: saving checkpoints and reporting results");
                     drain_deadline = Some(tokio::time::Instant::now() + drain_max);
+                    self.supervisors.warn_of_losses();
                     self.step(SessionInput::Shutdown);
                 }
                 () = tokio::time::sleep_until(deadline), if drain_deadline.is_some() => {
@@ -373,8 +374,13 @@ impl Agent {
                     });
                     vec![]
                 }
-                SessionAction::UploadAgain { id, chunks } => {
-                    self.supervisors.upload_again(id, chunks, &self.session);
+                SessionAction::UploadAgain {
+                    id,
+                    step,
+                    manifest,
+                    chunks,
+                } => {
+                    self.supervisors.upload_again(id, step, manifest, chunks);
                     vec![]
                 }
                 SessionAction::Exit => {

@@ -17,6 +17,7 @@ mod supervisor;
 mod unsent;
 
 pub use self::error::{WorkerEnd, WorkerError};
+pub use self::folder::worker_without_leftovers;
 pub use self::main_loop::run;
 pub use self::outputs::{delete_outputs_of_sweep, hand_over_outputs, tidy_folder};
 pub use self::slot::{

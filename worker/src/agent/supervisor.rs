@@ -6,6 +6,7 @@ mod attempt;
 mod events;
 mod health;
 mod keep;
+mod losses;
 mod release;
 mod reupload;
 mod unsent;
@@ -23,7 +24,7 @@ use bonfire_domain::{AttemptId, Digest, Slot};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
-use self::attempt::{ActiveAttempt, event_input, limits};
+use self::attempt::{ActiveAttempt, checkpoint_input, event_input, limits};
 use self::health::{Diagnosis, allow_start};
 pub(super) use self::unsent::UnsentAttempt;
 use super::blobs::cache::Pin;
@@ -53,9 +54,8 @@ pub(super) enum TaskResult {
         result: Result<Checkpoint, FetchError>,
     },
     UploadedAgain {
-        slot: Slot,
         id: AttemptId,
-        checkpoints: Vec<Checkpoint>,
+        lost_step: Option<u64>,
     },
     Kept {
         slot: Slot,
@@ -64,8 +64,6 @@ pub(super) enum TaskResult {
     },
     /// The machine was looked at after this attempt had failed.
     Diagnosed { slot: Slot, id: AttemptId },
-    /// Neither this worker nor the coordinator has this blob of a checkpoint any more.
-    BlobLost(Digest),
 }
 
 /// All slots of this worker.
@@ -161,7 +159,8 @@ impl SlotSupervisors {
             }
         };
         attempt.limits = limits(&spec);
-        attempt.retention = QueueRetention::new(&spec, &order);
+        attempt.program = losses::RunningProgram::of(&spec, &order);
+        attempt.uploads.retention = QueueRetention::new(&spec, &order);
         attempt.devices = attempt.loader.gpus_of(&order, &spec);
         let has_checkpoint_files = order
             .from
@@ -213,6 +212,7 @@ impl SlotSupervisors {
         };
         attempt.loading = None;
         attempt.pins = pins;
+        attempt.has_begun = true;
         let limits = attempt.limits;
         if orders.try_send(SlotOrder::Begin { begin, limits }).is_err() {
             attempt.end = Some(failed(Failure::Io, "the slot accepts no orders"));
@@ -337,28 +337,14 @@ impl SlotSupervisors {
                 self.advance(slot, id)
             }
             TaskResult::Uploaded { slot, id, result } => {
-                let mut inputs = Vec::new();
-                if let Some(attempt) = self.attempt(slot, id)
-                    && let Some((written, _)) = attempt.uploading.take()
-                {
-                    match result {
-                        Ok(checkpoint) => inputs.push(attempt.publish(slot, checkpoint)),
-                        Err(error) => attempt.fail_upload(written.epoch, error),
-                    }
-                }
-                inputs.extend(self.advance(slot, id));
-                inputs
+                let checkpoint = self
+                    .attempt(slot, id)
+                    .and_then(|attempt| attempt.end_upload(result));
+                let event = checkpoint.map(|checkpoint| checkpoint_input(slot, id, checkpoint));
+                event.into_iter().chain(self.advance(slot, id)).collect()
             }
-            TaskResult::UploadedAgain {
-                slot,
-                id,
-                checkpoints,
-            } => {
-                let event = |checkpoint| {
-                    let checkpoint = Box::new(checkpoint);
-                    event_input(slot, WorkerEvent::Checkpointed { id, checkpoint })
-                };
-                checkpoints.into_iter().map(event).collect()
+            TaskResult::UploadedAgain { id, lost_step } => {
+                vec![SessionInput::UploadedAgain { id, lost_step }]
             }
             TaskResult::Kept { slot, id, kept } => self.report_kept(slot, id, kept),
             TaskResult::Diagnosed { slot, id } => {
@@ -367,7 +353,6 @@ impl SlotSupervisors {
                 }
                 self.advance(slot, id)
             }
-            TaskResult::BlobLost(digest) => vec![SessionInput::BlobLost { digest }],
         }
     }
 

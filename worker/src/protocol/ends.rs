@@ -20,8 +20,3 @@ pub fn before_uploads(end: &AttemptEnd) -> String {
         end => end.to_string(),
     }
 }
-
-/// The note on a checkpoint that was not kept.
-pub fn lost_checkpoint(epoch: u64, reason: impl std::fmt::Display) -> String {
-    format!("not kept ({reason}): the checkpoint of epoch {epoch}")
-}

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use bonfire_domain::checkpoint::CheckpointManifest;
+use bonfire_domain::checkpoint_uploads::SavedCheckpoint;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::metric::Point;
@@ -359,6 +360,16 @@ pub struct WrittenCheckpoint {
     pub manifest: Option<BlobRef>,
     pub chunks: Vec<BlobRef>,
     pub content: Content,
+}
+
+impl SavedCheckpoint for WrittenCheckpoint {
+    fn step(&self) -> u64 {
+        self.step
+    }
+
+    fn value(&self) -> Option<f64> {
+        self.value
+    }
 }
 
 /// What the folder of a written checkpoint has. Files of unsent results have the first two as `false` and `true`.

@@ -110,6 +110,12 @@ impl Worker for WorkerService {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             report_points_max: REPORT_POINTS_MAX as u32,
             report_bytes_max: REPORT_BYTES_MAX as u64,
+            coordinators: self
+                .context
+                .nodes
+                .iter()
+                .flat_map(|nodes| nodes.addresses.values().cloned())
+                .collect(),
         }));
         let stream = Stream {
             number,

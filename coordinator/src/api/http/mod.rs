@@ -2,6 +2,7 @@
 
 mod asks;
 pub(crate) mod blobs;
+pub(crate) mod claims;
 mod coordinators;
 mod datasets;
 mod deleted_sweeps;

@@ -23,6 +23,7 @@ use super::blobs::{
     SMALL_BLOB_BYTES_MAX, Upload, UploadQuery, being_deleted, content_response, invalid_digest,
     next_chunk, parse_range, range_outside, response, too_large,
 };
+use super::claims::is_deleting;
 use crate::api::context::Context;
 use crate::blobs::store::{Area, BlobCopy, PieceUpload, Reader, Store};
 use crate::config::store::{FaultKind, StoreFault};
@@ -79,16 +80,6 @@ fn note_detour(store: &Store, headers: &HeaderMap) {
     }
 }
 
-/// Whether a blob is being deleted, or is about to be. A client that wants to use it must wait for that, and upload it again.
-async fn is_going(context: &Context, digest: Digest) -> bool {
-    let read = context.app.read_local(move |view| {
-        let blobs = view.cluster.library().blobs();
-        blobs.is_condemned(&digest) || blobs.garbage().contains(&digest)
-    });
-    read.await
-        .unwrap_or_else(|_| context.app.is_condemned(digest))
-}
-
 #[derive(Deserialize)]
 struct PieceQuery {
     /// The size of the whole blob.
@@ -114,7 +105,7 @@ async fn sign_piece(
         let text = format!("expected the index of a piece, and its MD5 in {CHECKSUM_HEADER}");
         return Err(response(StatusCode::BAD_REQUEST, 0, text));
     }
-    if is_going(&context, digest).await {
+    if is_deleting(&context, digest).await {
         return Err(being_deleted());
     }
     let copy = BlobCopy {
@@ -165,7 +156,7 @@ pub(super) async fn upload(
         let text = "this upload cannot be continued: send the whole blob";
         return Err(response(StatusCode::CONFLICT, 0, text));
     }
-    if is_going(&context, digest).await {
+    if is_deleting(&context, digest).await {
         return Err(being_deleted());
     }
     let found = store.find_for_use(Area::Blobs, digest).await;
@@ -205,7 +196,7 @@ async fn download(
     let failed = |fault: StoreFault| fault_response(&store, &fault);
     note_problem(&store, &headers);
     let found = match method == Method::HEAD {
-        true if is_going(&context, digest).await => None,
+        true if is_deleting(&context, digest).await => None,
         // `HEAD` must not find files of runs, because clients do not upload blobs that it finds.
         true => {
             let found = store.find_for_use(Area::Blobs, digest).await;

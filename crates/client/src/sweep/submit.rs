@@ -219,7 +219,7 @@ pub fn admit_file(
 
 /// Refuses a spec of which the coordinator would ignore a part.
 async fn check_settings(fleet: &Fleet, spec: &Spec) -> Result<(), Error> {
-    if settings::used_by(spec).next().is_none() {
+    if !settings::needs_check(spec) {
         return Ok(());
     }
     let fleet: FleetDocument = documents::get(fleet, documents::FLEET).await?;

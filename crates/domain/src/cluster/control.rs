@@ -200,6 +200,10 @@ impl Cluster {
         if action == TrialAction::Resume {
             sweep.check_not_dropped(id.number)?;
         }
+        if action == TrialAction::Resume && sweep.is_paused_in_place(id.number) {
+            sweep.allow_restart(id.number);
+            return Ok(self.transition(id, TrialState::Pending, at));
+        }
         let budget = sweep.spec.budget();
         let external = sweep.spec.is_external();
         let averages = sweep.spec.is_mean_over_instances();
@@ -244,6 +248,7 @@ impl Cluster {
                     let (number, ending) = (id.number, Ending::Cancelled);
                     sweep.scheduler.observe(&Event::Ended { number, ending });
                 }
+                sweep.allow_restart(id.number);
                 sweep.reopen("reopened for a resumed trial", at);
                 Ok(self.transition(id, TrialState::Pending, at))
             }
@@ -301,7 +306,7 @@ impl Cluster {
         at: WallMs,
     ) -> Outcome {
         let sweep = self.sweep_mut(id)?;
-        let active = sweep.count(TrialState::Running) + sweep.count(TrialState::Pending);
+        let active = sweep.unfinished_count();
         if sweep.state.is_terminal() || sweep.state == SweepState::Paused || active > 0 {
             return Err(Refusal::wrong_state(sweep.state.name(), "finish"));
         }

@@ -113,6 +113,7 @@ impl Sweep {
                     && trial.epochs() < next.target
                     && (trial.faults, trial.lost) == (0, 0)
                     && !trial.has_failed()
+                    && !self.is_paused_in_place(next.number)
             })
         });
         candidates

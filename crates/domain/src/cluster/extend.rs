@@ -96,6 +96,7 @@ impl Cluster {
         let (number, ending) = (id.number, Ending::Cancelled);
         sweep.promoted_early.remove(&number);
         sweep.scheduler.observe(&Event::Ended { number, ending });
+        sweep.allow_restart(number);
         sweep.reopen("reopened for a resumed trial", at);
         Ok(self.transition(id, TrialState::Pending, at))
     }

@@ -196,18 +196,28 @@ impl Cluster {
             .get(&worker)
             .ok_or(Refusal::NoSuchWorker)?;
         let name = state.info.name.clone();
-        let attempts: Vec<(Slot, AttemptId)> = state.attempts().collect();
+        let members = state.attempts().map(|(_, id)| id).collect();
         // A job does not come back.
         if state.info.labels.contains_key(JOB_LABEL) {
             self.fleet.closures.retain(|one| one.worker != worker);
         }
-        let mut effects = Vec::new();
-        for (_, id) in attempts {
-            effects.extend(self.end_member(worker, id, AttemptEnd::Lost(cause), at));
-        }
+        let mut effects = self.lose_members(worker, members, cause, at);
         self.fleet.workers.remove(&worker);
         effects.push(Effect::WorkerLost { worker, name });
         Ok(effects)
+    }
+
+    pub(super) fn lose_members(
+        &mut self,
+        worker: WorkerId,
+        members: Vec<AttemptId>,
+        cause: LostCause,
+        at: WallMs,
+    ) -> Vec<Effect> {
+        members
+            .into_iter()
+            .flat_map(|id| self.end_member(worker, id, AttemptEnd::Lost(cause), at))
+            .collect()
     }
 
     pub(super) fn admit(&mut self, worker: WorkerId, admission: Admission) -> Outcome {

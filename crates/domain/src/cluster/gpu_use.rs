@@ -75,6 +75,7 @@ pub(super) fn workers_of(command: &Command) -> Option<(Vec<WorkerId>, WallMs)> {
         Command::Report { worker, at, .. }
         | Command::ReleaseSlot { worker, at, .. }
         | Command::Lose { worker, at }
+        | Command::LoseMembers { worker, at, .. }
         | Command::EndJob { worker, at } => (vec![*worker], *at),
         _ => return None,
     })

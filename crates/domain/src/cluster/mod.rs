@@ -13,6 +13,7 @@ mod canonical;
 mod closures;
 mod confirm;
 mod control;
+mod creation;
 mod dataset_use;
 mod early;
 mod edit;
@@ -27,6 +28,7 @@ mod front;
 mod gpu_use;
 mod group;
 mod history;
+mod in_place;
 mod kept;
 mod library;
 mod named;
@@ -80,6 +82,7 @@ pub use population::Move;
 pub use postponed::POSTPONED_MAX;
 pub(crate) use postponed::Turn;
 pub use prepared_use::UnusedPrepared;
+pub(crate) use returned::StrandedAttempt;
 pub use snapshot::SnapshotError;
 pub use source::{EarlierSweep, SOURCE_TRIALS_MAX};
 pub use sweep::{Sweep, SweepState};
@@ -136,6 +139,19 @@ impl Cluster {
             } => Ok(self.fleet.join(info, first_unacknowledged, at)),
             Command::Lose { worker, at } => self.lose(worker, LostCause::WorkerGone, at),
             Command::EndJob { worker, at } => self.lose(worker, LostCause::JobEnded, at),
+            Command::LoseMembers {
+                worker,
+                members,
+                at,
+            } => Ok(self.lose_members(worker, members, LostCause::WorkerGone, at)),
+            Command::StrandInPlace { worker } => self.strand_in_place(worker),
+            Command::InterruptInPlace { id } => {
+                self.interrupt_in_place(id);
+                Ok(vec![])
+            }
+            Command::ConfirmEnd { id, worker, at } => {
+                Ok(self.confirm_end(id, worker, at).unwrap_or_default())
+            }
             Command::Admit {
                 worker, admission, ..
             } => self.admit(worker, admission),
@@ -311,6 +327,7 @@ impl Cluster {
             }
         }
         let effects = self.stop_each_member(effects);
+        self.pause_unsafe_restarts(&effects);
         self.record_last_events(&effects);
         self.drop_outranked_checkpoints(&effects);
         self.sweeps.pack_finished_trials();

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::outputs::Outputs;
 use super::{Cluster, SnapshotError};
 use crate::id::{AttemptId, Slot, SweepId, WorkerId};
+use crate::settings::{Release, release_needed};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -27,6 +28,8 @@ pub(crate) struct SweepFields {
     /// When a retry has last replaced any part of the program. The earlier files are not kept.
     pub program_replaced: Option<crate::WallMs>,
     pub packages: super::packages::Packages,
+    /// By the number of the trial.
+    pub interruptions: BTreeMap<u32, super::in_place::Interruption>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -39,6 +42,8 @@ pub(crate) struct WorkerFields {
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Section {
+    /// Only there to stop the versions that lack a setting of a sweep.
+    release_needed: Option<Release>,
     cluster: Sparse<ClusterFields>,
     sweeps: BTreeMap<SweepId, Sparse<SweepFields>>,
     workers: BTreeMap<WorkerId, Sparse<WorkerFields>>,
@@ -82,12 +87,18 @@ pub(super) mod compact {
 impl Cluster {
     /// The bytes of the section, unless all fields have their defaults.
     pub(super) fn encode_named(&self) -> Option<Vec<u8>> {
+        let needed = self
+            .sweeps()
+            .filter_map(|sweep| release_needed(&sweep.spec))
+            .max();
         let section = Section {
+            release_needed: needed.filter(|release| *release > Release::V0_4),
             cluster: Sparse(self.named.clone()),
             sweeps: in_use(self.sweeps().map(|sweep| (sweep.id, &sweep.named))),
             workers: in_use(self.workers().map(|worker| (worker.id(), &worker.named))),
         };
-        (section != Section::default()).then(|| encode(section))
+        // Version 0.3.0 stops at this section even if it is empty.
+        (section != Section::default() || needed == Some(Release::V0_4)).then(|| encode(section))
     }
 
     pub(super) fn decode_named(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {

@@ -213,7 +213,7 @@ impl Cluster {
     /// For the snapshot. Has an entry for each sweep with [`crate::settings`], so that earlier versions refuse the snapshot.
     pub(super) fn outranked(&self) -> Vec<(SweepId, &BTreeSet<u32>)> {
         let newer = self.sweeps();
-        let newer = newer.filter(|sweep| crate::settings::used_by(&sweep.spec).next().is_some());
+        let newer = newer.filter(|sweep| crate::settings::release_needed(&sweep.spec).is_some());
         newer.map(|sweep| (sweep.id, &sweep.outranked)).collect()
     }
 

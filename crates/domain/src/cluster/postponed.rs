@@ -31,7 +31,7 @@ pub(crate) enum Turn {
 impl WorkerState {
     pub(crate) fn turn_of(&self, sequence: u64, event: &WorkerEvent) -> Turn {
         let mut earlier = self.postponed.range(..sequence);
-        if sequence < self.next_event && !self.postponed.contains_key(&sequence) {
+        if self.has_applied(sequence) {
             Turn::Past
         } else if keeps_order(event) && earlier.any(|(_, attempt)| *attempt == event.attempt()) {
             Turn::Behind
@@ -40,6 +40,10 @@ impl WorkerState {
         } else {
             Turn::Now
         }
+    }
+
+    pub(crate) fn has_applied(&self, sequence: u64) -> bool {
+        sequence < self.next_event && !self.postponed.contains_key(&sequence)
     }
 
     pub(super) fn note_applied(&mut self, sequence: u64) {

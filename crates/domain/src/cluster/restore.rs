@@ -16,6 +16,7 @@ impl Cluster {
     /// This is no command: the result is the first snapshot of a new log.
     pub fn restore(&mut self, mark: RestoreMark, at: WallMs) {
         self.sweeps.restore_mark = mark;
+        self.pause_restored_in_place(at);
         let mut effects = Vec::new();
         // The workers stay, so that a drained one that survives is still drained. The others are lost in the usual way.
         let on_workers = self.workers().flat_map(|worker| {

@@ -1,12 +1,60 @@
 //! Gives a worker that was lost, and is back, the attempts that it still runs.
 
+use serde::{Deserialize, Serialize};
+
 use super::{Cluster, Outcome, StopRequest, Sweep, SweepState, TrialState};
 use crate::effect::Refusal;
 use crate::fault::{AttemptEnd, LostCause};
-use crate::id::{AttemptId, WallMs};
+use crate::id::{AttemptId, Digest, WallMs, WorkerId};
 use crate::placement::Place;
 
+/// An attempt that ran only on a worker that was lost.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StrandedAttempt {
+    pub id: AttemptId,
+    pub members: Vec<(AttemptId, Place)>,
+    /// See [`Cluster::fixed_settings`].
+    settings: Digest,
+}
+
 impl Cluster {
+    /// Describes an attempt before its worker is removed, if the worker could get it back.
+    pub(crate) fn strand(&self, id: AttemptId, worker: WorkerId) -> Option<StrandedAttempt> {
+        let trial = self.current(id)?;
+        let ids = self.fleet.members(id).into_iter().map(|(id, _)| id);
+        let members: Vec<(AttemptId, Place)> = ids.zip(self.places_of(id)).collect();
+        let is_whole = members.iter().all(|(_, on)| on.worker == worker);
+        // A pause or a drain only wants the slot. A member that has ended before may have decided how the attempt ends.
+        let may_go_on = matches!(trial.stop_request, None | Some(StopRequest::Yield));
+        let is_undecided = may_go_on && trial.history.last()?.ended.is_none();
+        let settings = self.fixed_settings(id)?;
+        (is_whole && is_undecided).then_some(StrandedAttempt {
+            id,
+            members,
+            settings,
+        })
+    }
+
+    pub(crate) fn can_give_back(&self, stranded: &StrandedAttempt) -> bool {
+        self.can_resume(stranded.id) && self.fixed_settings(stranded.id) == Some(stranded.settings)
+    }
+
+    /// A fingerprint of what a user may change only while the trial does not run. It is stored, so its parts never change.
+    fn fixed_settings(&self, id: AttemptId) -> Option<Digest> {
+        let spec = &self.sweep(id.trial.sweep)?.spec;
+        let parts = (
+            self.trial(id.trial)?.target_epoch,
+            spec.resources.workers,
+            spec.resources.workers_min,
+            spec.resources.gpu,
+            spec.resources.memory,
+            &spec.train.device,
+            spec.train.virtual_shards,
+        );
+        Some(Digest::of(&postcard::to_stdvec(&parts).ok()?))
+    }
+
     /// Whether nothing has happened to a trial since this attempt was lost with its worker.
     pub fn can_resume(&self, id: AttemptId) -> bool {
         let is_open = |s: &&Sweep| matches!(s.state, SweepState::Running | SweepState::Paused);

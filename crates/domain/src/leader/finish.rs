@@ -8,7 +8,7 @@ use crate::reason::Reason;
 
 /// Decides whether a sweep can end now. Returns its final state and the reason.
 pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
-    let active = sweep.count(TrialState::Running) + sweep.count(TrialState::Pending);
+    let active = sweep.unfinished_count();
     if sweep.state.is_terminal() || sweep.state == SweepState::Paused || active > 0 {
         return None;
     }

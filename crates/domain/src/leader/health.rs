@@ -10,3 +10,4 @@ pub(super) mod judge;
 pub(super) mod liveness;
 pub(super) mod lost;
 pub(super) mod returns;
+pub(super) mod silence;

@@ -7,7 +7,7 @@ use bonfire_search::Assignment;
 use crate::ability::Abilities;
 use crate::command::Command;
 use crate::effect::{Effect, Refusal};
-use crate::id::{Attempt, Digest, LogIndex, Now, SweepId, TrialId, WallMs, WorkerId};
+use crate::id::{Attempt, AttemptId, Digest, LogIndex, Now, SweepId, TrialId, WallMs, WorkerId};
 use crate::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
 
 /// Two clocks, which are read once outside and passed in.
@@ -45,8 +45,19 @@ pub enum Input {
         sequence: u64,
         event: WorkerEvent,
     },
+    /// The checkpoint in the event with this number lacks blobs.
+    BlobsMissing {
+        worker: WorkerId,
+        sequence: u64,
+        id: AttemptId,
+        chunks: Vec<Digest>,
+    },
+    /// A worker of this machine has ended, and has left no process behind.
+    WorkerEnded { worker: WorkerId },
     /// The control stream ended.
     Disconnected { worker: WorkerId },
+    /// An operator ends the wait for a worker, if it is silent.
+    GiveUp { worker: WorkerId },
     /// A log entry was applied to the cluster. `tag` is set if this leader has proposed it.
     Applied {
         tag: Option<u64>,
@@ -66,6 +77,8 @@ pub enum Input {
     Asked { sweep: SweepId, request: u64 },
     /// The client does not wait any more.
     AskWithdrawn { sweep: SweepId, request: u64 },
+    /// An attempt uploads a blob of which it keeps no copy. The claim holds unless [`Leader::is_deleting`](super::Leader::is_deleting).
+    BlobClaimed { id: AttemptId, digest: Digest },
     /// These blobs have been deleted on all nodes.
     BlobsDeleted { chunks: Vec<Digest> },
     /// How many GPUs the trials of each user may have at a time. Users without an entry have no limit.

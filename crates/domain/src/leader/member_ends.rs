@@ -1,8 +1,8 @@
 //! What the end of one member means for an attempt that runs on several workers.
 
-use crate::cluster::{Cluster, WorkerState};
+use crate::cluster::Cluster;
 use crate::command::Command;
-use crate::fault::{AttemptEnd, LostCause};
+use crate::fault::AttemptEnd;
 use crate::id::{AttemptId, WallMs, WorkerId};
 
 /// Returns the command that must come before the report of this end, and corrects a failure that is none.
@@ -42,31 +42,27 @@ pub(super) fn judge_member_end(
     }
 }
 
-/// Returns the commands that must come before the removal of a lost worker. Without them its attempts would end at once, and the
+/// Returns the commands that must come before the loss of these members. Without them the attempts would end at once, and the
 /// checkpoints that their other members are uploading would no longer count.
 pub(super) fn judge_loss(
     cluster: &Cluster,
     worker: WorkerId,
-    cause: LostCause,
+    members: &[AttemptId],
+    end: &AttemptEnd,
     at: WallMs,
 ) -> Vec<Command> {
-    let end = AttemptEnd::Lost(cause);
     let must_wait = |id: &AttemptId| {
         let spec = cluster.sweep(id.trial.sweep).map(|sweep| &sweep.spec);
         let has_weights = spec.is_some_and(|spec| spec.program.is_some() || spec.data.is_some());
         let members = cluster.fleet().members(*id).into_iter();
         let others = members.filter(|(_, slot)| slot.worker != worker).count();
-        has_weights && others > 0 && !cluster.can_continue_with(others, id.trial, &end)
+        has_weights && others > 0 && !cluster.can_continue_with(others, id.trial, end)
     };
     let fail = |id| Command::FailMember {
         id,
         end: end.clone(),
         at,
     };
-    let attempts = cluster
-        .worker(worker)
-        .into_iter()
-        .flat_map(WorkerState::attempts);
-    let attempts = attempts.map(|(_, id)| id.without_member());
+    let attempts = members.iter().map(|id| id.without_member());
     attempts.filter(must_wait).map(fail).collect()
 }

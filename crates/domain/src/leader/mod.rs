@@ -8,8 +8,10 @@ mod deployments;
 mod evictions;
 mod files;
 mod finish;
+mod garbage;
 mod groups;
 mod health;
+mod in_place;
 mod input;
 mod loading;
 mod member_ends;
@@ -24,6 +26,7 @@ pub use deployments::Review;
 pub use health::holds::holds;
 pub use health::liveness::Contact;
 pub use health::lost::{Loss, LostWorker};
+pub use health::silence::WorkerTimeouts;
 pub use input::{Action, Answer, Input, Time};
 
 use crate::cluster::{Cluster, Sweep};
@@ -37,11 +40,8 @@ use scheduler::queues::Agenda;
 /// Limits and times of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderConfig {
-    /// A connected worker is lost after this much silence.
-    pub silent_ms_max: u64,
-    /// A disconnected worker is lost this long after its last message.
-    pub reconnect_ms_max: u64,
-    /// Additional time for workers to connect to a new leader.
+    pub timeouts: WorkerTimeouts,
+    /// Additional time for workers to connect to a new leader, or after an outage.
     pub start_grace_ms: u64,
     /// The workers of the last leader have exited, so there is no need to wait for them.
     pub workers_gone: bool,
@@ -68,8 +68,7 @@ pub struct LeaderConfig {
 impl Default for LeaderConfig {
     fn default() -> LeaderConfig {
         LeaderConfig {
-            silent_ms_max: 10_000,
-            reconnect_ms_max: 5_000,
+            timeouts: WorkerTimeouts::DEFAULT,
             start_grace_ms: 10_000,
             workers_gone: false,
             backoff_ms: 50,
@@ -119,6 +118,7 @@ struct Pending {
     preempts: bool,
     /// Blobs that it reports as deleted.
     deleted: Vec<Digest>,
+    published: Vec<garbage::PublishedBlobs>,
 }
 
 /// See the description of this module.
@@ -128,6 +128,11 @@ pub struct Leader {
     next_tag: u64,
     pending: BTreeMap<u64, Pending>,
     contacts: BTreeMap<WorkerId, Contact>,
+    /// Until when the last outage counts, and whether it did at the last tick. See [`WorkerTimeouts::outage_ms`].
+    outage_end: Now,
+    is_outage: bool,
+    /// The sweeps in place of which a lost worker may still run a trial.
+    unconfirmed: BTreeMap<WorkerId, BTreeSet<SweepId>>,
     /// Workers that were lost recently, oldest first.
     lost: VecDeque<LostWorker>,
     /// Workers that were lost or have left, and since when, oldest first.
@@ -152,6 +157,7 @@ pub struct Leader {
     not_before: BTreeMap<TrialId, Now>,
     stalls: BTreeMap<TrialId, stalls::Stall>,
     cut_short: Vec<evictions::CutShort>,
+    claims: BTreeMap<AttemptId, garbage::BlobClaims>,
     /// Whether blobs are being deleted.
     deleting: bool,
     /// Deleted blobs whose report the log did not accept. Until it does, nobody can upload them again.
@@ -179,6 +185,9 @@ impl Leader {
             next_tag: 0,
             pending: BTreeMap::new(),
             contacts: BTreeMap::new(),
+            outage_end: Now(0),
+            is_outage: false,
+            unconfirmed: in_place::unconfirmed_sweeps(cluster),
             lost: VecDeque::new(),
             away: VecDeque::new(),
             stranded: BTreeMap::new(),
@@ -194,6 +203,7 @@ impl Leader {
             finishing: BTreeSet::new(),
             stalls: BTreeMap::new(),
             cut_short: Vec::new(),
+            claims: BTreeMap::new(),
             deleting: false,
             unreported: Vec::new(),
             asks: Vec::new(),
@@ -202,6 +212,7 @@ impl Leader {
             moving: BTreeSet::new(),
             gpu_limits: BTreeMap::new(),
         };
+        leader.adopt_stranded(time, cluster);
         let grace = Now(time.now.0.saturating_add(config.start_grace_ms));
         for worker in cluster.workers() {
             leader.contacts.insert(worker.id(), Contact::absent(grace));
@@ -210,7 +221,7 @@ impl Leader {
         if config.workers_gone {
             let removals = cluster
                 .workers()
-                .map(|worker| leader.lose(time, worker.id()));
+                .map(|worker| leader.lose(time, cluster, worker.id()));
             actions.extend(removals);
         }
         actions.extend(leader.delete_condemned(cluster));
@@ -222,7 +233,7 @@ impl Leader {
     pub fn step(&mut self, time: Time, cluster: &Cluster, input: Input) -> Vec<Action> {
         match input {
             Input::Tick => {
-                let mut actions = self.remove_silent_workers(time, cluster);
+                let mut actions = self.review_silence(time, cluster);
                 self.forget_old_losses(time);
                 actions.extend(self.report_evictions(time, cluster));
                 actions.extend(self.review_health(time, cluster));
@@ -247,12 +258,29 @@ impl Leader {
                 sequence,
                 event,
             } => self.event_waits(time, cluster, worker, (sequence, event)),
-            Input::Disconnected { worker } => self.disconnected(time, worker),
+            Input::Disconnected { worker } => self.disconnected(time, cluster, worker),
+            Input::WorkerEnded { worker } => self
+                .confirm_all_ends(time, cluster, worker)
+                .into_iter()
+                .collect(),
+            Input::BlobsMissing {
+                worker,
+                sequence,
+                id,
+                chunks,
+            } => orders::upload_again(cluster, worker, sequence, id, chunks)
+                .into_iter()
+                .collect(),
+            Input::GiveUp { worker } => {
+                self.give_up(worker);
+                vec![]
+            }
             Input::Applied { tag, effects } => {
-                if let Some(applied) = tag.and_then(|t| self.pending.remove(&t))
-                    && let Some(sweep) = applied.creates
-                {
-                    self.suggesting.remove(&sweep);
+                if let Some(applied) = tag.and_then(|t| self.pending.remove(&t)) {
+                    self.release_claims(cluster, &applied.published);
+                    if let Some(sweep) = applied.creates {
+                        self.suggesting.remove(&sweep);
+                    }
                 }
                 let mut actions = Vec::new();
                 for effect in effects {
@@ -311,6 +339,10 @@ impl Leader {
             Input::Asked { sweep, request } => self.ask(time, cluster, sweep, request),
             Input::AskWithdrawn { sweep, request } => {
                 self.withdraw_ask(sweep, request);
+                vec![]
+            }
+            Input::BlobClaimed { id, digest } => {
+                self.claim_blob(cluster, id, digest);
                 vec![]
             }
             Input::BlobsDeleted { chunks } => {
@@ -428,46 +460,5 @@ impl Leader {
         let wait = doubled.min(self.config.backoff_ms_max).max(least);
         self.not_before
             .insert(trial, Now(time.now.0.saturating_add(wait)));
-    }
-
-    fn condemn_garbage(&mut self, cluster: &Cluster) -> Vec<Action> {
-        let is_busy = self.deleting || self.pending.values().any(|p| p.condemns);
-        let garbage = cluster.library().blobs().garbage();
-        if is_busy || garbage.is_empty() {
-            return vec![];
-        }
-        let chunks = garbage
-            .iter()
-            .take(self.config.condemn_max)
-            .copied()
-            .collect();
-        let pending = Pending {
-            condemns: true,
-            ..Pending::default()
-        };
-        vec![self.propose(vec![Command::Condemn { chunks }], pending)]
-    }
-
-    fn report_deleted(&mut self, chunks: Vec<Digest>) -> Action {
-        let pending = Pending {
-            deleted: chunks.clone(),
-            ..Pending::default()
-        };
-        self.propose(vec![Command::Deleted { chunks }], pending)
-    }
-
-    fn delete_condemned(&mut self, cluster: &Cluster) -> Vec<Action> {
-        let chunks: Vec<_> = cluster
-            .library()
-            .blobs()
-            .condemned()
-            .iter()
-            .copied()
-            .collect();
-        if chunks.is_empty() {
-            return vec![];
-        }
-        self.deleting = true;
-        vec![Action::DeleteBlobs { chunks }]
     }
 }

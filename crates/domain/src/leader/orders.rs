@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::{Action, Leader};
 use crate::ability::RAISED_LIMITS;
 use crate::cluster::{Cluster, StopRequest, Sweep, Trial, WorkerState};
-use crate::id::{AttemptId, SlotId, SweepId, WorkerId};
+use crate::id::{AttemptId, Digest, SlotId, SweepId, WorkerId};
 use crate::order::{Member, Order, StartOrder, Uploading, WorkerStatus};
 use crate::spec::{AttemptLimits, Millis, hidden_address, with_notify_address};
 
@@ -53,6 +53,20 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         worker: slot.worker,
         order: Order::Start(Box::new(order)),
     })
+}
+
+/// The order to send missing blobs again, unless their event no longer matters. An event is repeated if its acknowledgement was lost, and
+/// retention may have deleted its checkpoint by then.
+pub(super) fn upload_again(
+    cluster: &Cluster,
+    worker: WorkerId,
+    sequence: u64,
+    id: AttemptId,
+    chunks: Vec<Digest>,
+) -> Option<Action> {
+    let is_needed = cluster.current(id).is_some() && !cluster.worker(worker)?.has_applied(sequence);
+    let order = Order::UploadAgain { id, chunks };
+    is_needed.then_some(Action::Order { worker, order })
 }
 
 /// The order to stop an attempt.

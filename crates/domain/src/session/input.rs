@@ -43,9 +43,10 @@ pub enum SessionInput {
         slot: Slot,
         event: ExecutorEvent,
     },
-    /// Neither this worker nor the coordinator has this blob of a checkpoint any more.
-    BlobLost {
-        digest: Digest,
+    /// Answers [`SessionAction::UploadAgain`]. `lost_step`: the step of its checkpoint, if the worker no longer has the blobs.
+    UploadedAgain {
+        id: AttemptId,
+        lost_step: Option<u64>,
     },
     /// Something in the heartbeat has changed, so it is sent now.
     Changed,
@@ -61,6 +62,8 @@ pub enum ExecutorEvent {
     Ready,
     /// An event for the leader. A checkpoint is already uploaded. After `Ended`, the executor can run another attempt.
     Report(WorkerEvent),
+    /// Comes before the end of an attempt that the executor has never got.
+    Unstarted { id: AttemptId },
     /// The attempt only uploads, so the executor can run another one. The end of the attempt is reported later.
     Released,
     /// The executor has ended, and with it the attempt.
@@ -105,9 +108,11 @@ pub enum SessionAction {
         id: AttemptId,
         request: u64,
     },
-    /// Blobs of a checkpoint were being deleted: upload them again.
+    /// The coordinator lacks these blobs of the checkpoint at `step`: upload them again.
     UploadAgain {
         id: AttemptId,
+        step: u64,
+        manifest: Option<Digest>,
         chunks: Vec<Digest>,
     },
     /// All events are acknowledged: the worker may exit.

@@ -31,9 +31,12 @@ impl Session {
     pub fn finish_earlier(
         &mut self,
         now: Now,
-        unsent: UnsentEvents,
+        mut unsent: UnsentEvents,
         attempts: impl IntoIterator<Item = (Slot, AttemptId)>,
     ) {
+        for (_, event) in &mut unsent.events {
+            self.missing_blobs.note_event(event);
+        }
         self.outbox = Outbox::new(unsent.events, unsent.next_sequence);
         self.leaving = Some(now);
         for (slot, id) in attempts {

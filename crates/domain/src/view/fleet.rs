@@ -87,8 +87,9 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
     let row = |w: &WorkerState| {
         let holds = by_worker.get(&w.id()).map_or(&[][..], Vec::as_slice);
         let contact = leader.and_then(|leader| leader.contact(w.id()));
-        let status = contact.filter(|c| c.connected).map(|c| &c.status);
+        let status = contact.filter(|c| c.answers()).map(|c| &c.status);
         let disk_full = leader.and_then(|leader| leader.why_disk_full(cluster, w.id()));
+        let silence = leader.and_then(|leader| leader.why_silent(cluster, w.id()));
         let whole = holds.iter().filter(|hold| match hold.kind {
             HoldKind::Avoided | HoldKind::NoDriver | HoldKind::NoEngine => false,
             // What it has reported may be outdated.
@@ -96,7 +97,11 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
             _ => hold.device.is_none(),
         });
         let (state, reason) = match whole.min_by_key(|hold| hold.kind) {
-            Some(hold) => (hold.kind.name(), HoldDocument::of(cluster, hold).reason),
+            Some(hold) => (
+                hold.kind.name(),
+                silence.or(HoldDocument::of(cluster, hold).reason),
+            ),
+            None if silence.is_some() => ("unreachable", silence),
             None if disk_full.is_some() => ("disk-full", disk_full),
             None if status.is_some() => ("ready", None),
             None => ("unreachable", None),

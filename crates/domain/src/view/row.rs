@@ -124,7 +124,10 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
         steps: steps(sweep, trial),
         parameters: parameters_json(&trial.parameters),
         worker: worker.filter(|name| !name.is_empty()),
-        reason: trial.why().or_else(|| sweep.why_preempted(trial)),
+        reason: sweep
+            .why_trial_paused_in_place(trial)
+            .or_else(|| trial.why())
+            .or_else(|| sweep.why_preempted(trial)),
         parent: trial
             .parent
             .map(|(number, step)| format!("{}@{step}", sweep.label_of(number))),

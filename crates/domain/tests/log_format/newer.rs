@@ -115,6 +115,29 @@ pub fn examples() -> Vec<(&'static str, Command)> {
             Command::StartScattered { id, places, at },
         ),
         ("stop-clock", Command::StopClock { sweep, at }),
+        (
+            "lose-members",
+            Command::LoseMembers {
+                worker: WorkerId(0xfeed),
+                members: vec![id],
+                at,
+            },
+        ),
+        (
+            "strand-in-place",
+            Command::StrandInPlace {
+                worker: WorkerId(0xfeed),
+            },
+        ),
+        ("interrupt-in-place", Command::InterruptInPlace { id }),
+        (
+            "confirm-end",
+            Command::ConfirmEnd {
+                id,
+                worker: WorkerId(0xfeed),
+                at,
+            },
+        ),
     ]
 }
 

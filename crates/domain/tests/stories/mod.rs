@@ -10,6 +10,7 @@ mod extend;
 mod external;
 mod gpus;
 mod groups;
+mod outages;
 mod outranked;
 mod places;
 mod population;
@@ -43,26 +44,6 @@ const SOBOL: &str = "search:\n  sampler: { kind: sobol, seed: 1 }\n  scheduler: 
     parameters:\n    model.x: { min: 0.0, max: 1.0 }\n";
 
 #[test]
-fn the_trial_of_a_lost_worker_runs_elsewhere() {
-    let mut story = Story::new();
-    story.join(1, 1);
-    story.submit(&noop(""));
-    story.observe(1, 0, 1, 1.04);
-    story.event(
-        "w1 disconnects",
-        Input::Disconnected {
-            worker: WorkerId(1),
-        },
-    );
-    story.pass(5_000);
-    story.join(2, 1);
-    story.pass(100);
-    story.observe(2, 0, 9, 0.15);
-    story.end(2, 0, AttemptEnd::Reached);
-    story.check_golden("lost_worker.txt");
-}
-
-#[test]
 fn an_attempt_never_ends_before_its_start() {
     let mut story = Story::new();
     story.pass(5_000);
@@ -74,20 +55,6 @@ fn an_attempt_never_ends_before_its_start() {
     let trial = story.cluster.trial(story.current(0).trial).unwrap();
     let attempt = &trial.history[0];
     assert_eq!(attempt.ended, Some((attempt.started, end)));
-}
-
-#[test]
-fn a_restarted_worker_replaces_the_old_one_at_once() {
-    let mut story = Story::new();
-    story.join(1, 1);
-    story.submit(&noop(""));
-    story.observe(1, 0, 1, 1.04);
-    // A connected worker is alive, so it is not replaced.
-    story.join_replacing(2, 1, Some(1));
-    let worker = WorkerId(1);
-    story.event("w1 disconnects", Input::Disconnected { worker });
-    story.join_replacing(3, 1, Some(1));
-    story.check_golden("started_again.txt");
 }
 
 /// Three trials with rungs at 1, 3 and 9, and one worker with this many slots.

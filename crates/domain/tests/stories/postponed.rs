@@ -104,9 +104,9 @@ fn the_checkpoint_of_an_outdated_attempt_waits_for_nothing() {
 #[test]
 fn a_worker_whose_events_wait_is_not_silent() {
     let (mut story, a, _) = started();
-    story.pass(6_000);
+    story.pass(70_000);
     check(&mut story, &[saved(a, 1)], &[1], &[]);
-    story.pass(6_000);
+    story.pass(70_000);
     assert!(story.cluster.worker(WORKER).is_some());
 }
 
@@ -114,7 +114,7 @@ fn a_worker_whose_events_wait_is_not_silent() {
 #[test]
 fn a_worker_may_connect_again_after_its_stream_has_broken_late() {
     let (mut story, ..) = started();
-    story.pass(6_000);
+    story.pass(4_000);
     story.lead(Input::Disconnected { worker: WORKER });
     story.pass(1_900);
     assert!(story.cluster.worker(WORKER).is_some());

@@ -200,14 +200,14 @@ fn lost_workers_are_listed_for_an_hour_unless_they_come_back_or_have_left_as_pla
         story.lead(Input::Disconnected { worker });
     }
     story.pass(5_000);
-    story.pass(5_000);
+    story.pass(595_000);
     story.join(4, 1);
     let expected = [
         "w1 lost 1970-01-01T00:16:45.000Z: its connection ended, and it did not come back",
-        "w2 lost 1970-01-01T00:16:50.000Z: it sent nothing for 10 s",
+        "w2 lost 1970-01-01T00:26:40.000Z: it sent nothing for 600 s",
     ];
     assert_eq!(lost(&story), expected);
-    story.pass(3_595_000);
+    story.pass(3_005_000);
     assert!(lost(&story)[0].starts_with("w2"), "{:?}", lost(&story));
 }
 
@@ -230,6 +230,8 @@ fn a_worker_that_is_started_again_is_not_listed_as_lost() {
         story.join_replacing(2, 1, Some(1));
         assert!(lost(&story).is_empty());
         story.pass(10_000);
+        assert!(story.cluster.worker(WorkerId(1)).is_none());
+        story.pass(110_000);
         assert_eq!(lost(&story), ["w2"]);
     }
     // A worker that goes on is another one, whose directory was copied.
@@ -238,7 +240,7 @@ fn a_worker_that_is_started_again_is_not_listed_as_lost() {
     story.join_replacing(2, 1, Some(1));
     heartbeat(&mut story, 1, WorkerStatus::default());
     assert_eq!(story.cluster.workers().count(), 2);
-    story.pass(10_000);
+    story.pass(600_000);
     assert_eq!(lost(&story), ["w1", "w2"]);
 }
 

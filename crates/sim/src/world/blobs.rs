@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::Digest;
-use bonfire_domain::dataset::BlobRef;
 
 use super::World;
 use crate::scenario::PlantedBug;
@@ -15,8 +14,6 @@ use crate::scenario::PlantedBug;
 pub(crate) struct Disk {
     /// The log index at which each blob was uploaded.
     copies: BTreeMap<Digest, u64>,
-    /// The last index at which blobs were condemned, as far as this node knows. Older copies may be deleted.
-    last_condemned: u64,
 }
 
 impl Disk {
@@ -26,29 +23,40 @@ impl Disk {
 }
 
 impl World<'_> {
-    /// Uploads blobs through a node, which passes them to the nodes it can reach. Blobs that are being deleted are refused.
-    pub(super) fn upload_blobs(&mut self, via: usize, chunks: &[BlobRef]) {
-        let Some(node) = &self.machines[via].node else {
-            return;
+    /// Uploads a blob through a node, which passes the blob to the nodes that it can reach. Returns whether a majority has the blob. A
+    /// blob that is being deleted is refused.
+    pub(super) fn upload_blob(&mut self, via: usize, chunk: Digest) -> bool {
+        let node = self.machines[via].node.as_ref();
+        let Some(node) = node.filter(|node| !node.cluster().library().blobs().is_condemned(&chunk))
+        else {
+            return false;
         };
-        let (cluster, index) = (node.shared_cluster(), node.index());
-        let blobs = cluster.library().blobs();
-        for chunk in chunks.iter().filter(|c| !blobs.is_condemned(&c.digest)) {
-            for to in 0..self.machines.len() {
-                if self.machines[to].node.is_some() && !self.is_cut_off(via, to) {
-                    let copy = self.machines[to].disk.copies.entry(chunk.digest);
-                    let uploaded = copy.or_default();
-                    *uploaded = index.max(*uploaded);
-                }
+        let index = node.index();
+        let mut copies = 0;
+        for to in 0..self.machines.len() {
+            if self.machines[to].node.is_some() && !self.is_cut_off(via, to) {
+                let uploaded = self.machines[to].disk.copies.entry(chunk).or_default();
+                *uploaded = index.max(*uploaded);
+                copies += 1;
             }
         }
+        2 * copies > self.machines.len()
+    }
+
+    /// Whether a leader must ask the worker for a blob. The leader gets referenced blobs from the other nodes.
+    pub(super) fn is_missing(&self, node_index: usize, chunk: &Digest) -> bool {
+        let machine = &self.machines[node_index];
+        machine.node.as_ref().is_none_or(|node| {
+            let blobs = node.cluster().library().blobs();
+            let is_elsewhere = blobs.is_referenced(chunk) && self.is_on_majority(chunk);
+            blobs.is_condemned(chunk) || !(machine.disk.copies.contains_key(chunk) || is_elsewhere)
+        })
     }
 
     /// Deletes the copies that are older than the command that condemned them.
     pub(super) fn delete_condemned(&mut self, node: usize, index: u64, chunks: &[Digest]) {
         let deletes_all = self.has_bug(PlantedBug::ReplaysDeletions);
         let disk = &mut self.machines[node].disk;
-        disk.last_condemned = disk.last_condemned.max(index);
         for chunk in chunks {
             let is_older = disk
                 .copies
@@ -58,28 +66,6 @@ impl World<'_> {
                 disk.copies.remove(chunk);
             }
         }
-    }
-
-    /// A new leader does not know when blobs were last condemned, so it assumes the latest index.
-    pub(super) fn distrust_older_copies(&mut self, node: usize) {
-        let applied = self.machines[node].node.as_ref().map_or(0, |n| n.index());
-        let disk = &mut self.machines[node].disk;
-        disk.last_condemned = disk.last_condemned.max(applied);
-    }
-
-    /// Whether a majority of the nodes has a copy that no command so far can delete. Copies from before the last condemnation do not count:
-    /// a node that lags behind may still delete them.
-    pub(super) fn is_safely_stored(&self, node: usize, chunk: &Digest) -> bool {
-        let oldest = match self.machines.len() {
-            // A single node has already deleted everything that its log condemns.
-            1 => 0,
-            _ => self.machines[node].disk.last_condemned,
-        };
-        let has = |to: &usize| {
-            let copy = self.machines[*to].disk.copies.get(chunk);
-            !self.is_cut_off(node, *to) && copy.is_some_and(|uploaded| *uploaded >= oldest)
-        };
-        2 * (0..self.machines.len()).filter(has).count() > self.machines.len()
     }
 
     /// Whether a blob is on the disks of a majority of the nodes.

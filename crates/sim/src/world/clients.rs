@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::cluster::SweepState;
-use bonfire_domain::command::{Command, SweepAction};
+use bonfire_domain::cluster::{SweepState, TrialState};
+use bonfire_domain::command::{Command, SweepAction, TrialAction};
 use bonfire_domain::effect::Effect;
 
 use super::{Event, World};
+use crate::outage::DELETED;
 use crate::scenario::PlantedBug;
 
 /// The calls of all clients, and the newest result that one of them has seen.
@@ -128,6 +129,50 @@ impl World<'_> {
         };
         if is_resume && sweep.is_none_or(is_paused) {
             self.queue.after(3_000, Event::Control { action });
+        }
+        Ok(())
+    }
+
+    /// Now and then, deletes the sweeps that are only there for their blobs, and continues paused jobs in place.
+    pub(super) fn act_as_owner(&mut self) -> Result<(), String> {
+        let at = self.time().wall;
+        let mut commands = Vec::new();
+        for sweep in self.cluster().iter().flat_map(|cluster| cluster.sweeps()) {
+            if sweep.spec.name == DELETED
+                && sweep.state.is_terminal()
+                && self.acknowledged.contains(&sweep.name)
+            {
+                commands.push(Command::ControlSweep {
+                    sweep: sweep.id,
+                    action: SweepAction::Delete,
+                    at,
+                });
+            } else if sweep.state == SweepState::Running && sweep.spec.runs_in_place() {
+                for trial in sweep
+                    .live()
+                    .filter(|trial| trial.state == TrialState::Paused)
+                {
+                    commands.push(Command::ControlTrial {
+                        trial: sweep.id_of(trial.number),
+                        action: TrialAction::Resume,
+                        at,
+                    });
+                }
+            }
+        }
+        for command in commands {
+            if self.draw(20) > 0 {
+                continue;
+            }
+            if let Command::ControlTrial { trial, .. } = command
+                && let Some(paused) = self
+                    .cluster()
+                    .and_then(|cluster| Some(cluster.trial(trial)?.attempt))
+            {
+                self.costs.note_consent(trial, paused);
+                self.report.continued_by_owner += 1;
+            }
+            self.send_command(None, command)?;
         }
         Ok(())
     }

@@ -222,12 +222,11 @@ impl World<'_> {
             return Ok(());
         }
         process.next_announcement = now + ANNOUNCE_MS;
-        let connection = self.workers[worker_index].connection;
-        let ends = connection.and_then(|connection| self.connections.get(&connection).copied());
+        let node = self.reachable_node(worker_index);
         if self.chance(self.scenario.faults.lost_permille) {
             self.report.messages_lost += 1;
         } else if let Some(listener) =
-            ends.and_then(|(_, node)| self.deployment.listeners.get_mut(&node))
+            node.and_then(|node| self.deployment.listeners.get_mut(&node))
         {
             listener.heard.insert(id, now);
         }

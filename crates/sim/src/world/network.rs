@@ -6,8 +6,20 @@ use bonfire_domain::order::{Order, WorkerEvent};
 use bonfire_domain::session::SessionInput;
 use bonfire_domain::{Digest, WorkerId};
 
+use super::cuts::Direction;
 use super::{Event, FromWorker, World};
 use crate::scenario::PlantedBug;
+
+/// A connection, as long as its node considers it open.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Connection {
+    worker_index: usize,
+    worker: WorkerId,
+    pub node: usize,
+}
+
+/// After a cut, a worker connects within this time: the timeout of its last try, and its longest pause.
+pub(super) const RECONNECT_MS: u64 = 4_000;
 
 impl World<'_> {
     pub(super) fn connect(&mut self, worker_index: usize, id: WorkerId) -> Result<(), String> {
@@ -15,9 +27,11 @@ impl World<'_> {
         if worker.id != id || worker.connection.is_some() {
             return Ok(());
         }
+        let silence_ms = self.silence_left_ms(worker_index);
         // A node that does not lead says so, and the worker tries another one.
-        let Some(node) = self.some_leader() else {
-            let after = 100 + self.draw(400);
+        let Some(node) = self.some_leader().filter(|_| silence_ms == 0) else {
+            let after =
+                silence_ms + 100 + self.draw(if silence_ms > 0 { RECONNECT_MS } else { 400 });
             let connect = Event::Connect {
                 worker_index,
                 worker: id,
@@ -27,8 +41,17 @@ impl World<'_> {
         };
         self.next_connection += 1;
         self.workers[worker_index].connection = Some(self.next_connection);
+        // A node drops the earlier stream of the same worker without a word to its leader.
         self.connections
-            .insert(self.next_connection, (worker_index, node));
+            .retain(|_, earlier| earlier.worker != id || earlier.node != node);
+        self.connections.insert(
+            self.next_connection,
+            Connection {
+                worker_index,
+                worker: id,
+                node,
+            },
+        );
         let status = self.workers[worker_index].session.status();
         // The hello message opens the stream, so it is only lost together with the connection.
         let connection = self.next_connection;
@@ -44,11 +67,15 @@ impl World<'_> {
         self.step_session(worker_index, SessionInput::Connected)
     }
 
-    /// Closes a connection. The worker reconnects by itself.
-    pub(super) fn close(&mut self, connection: u64) {
-        let Some((worker_index, _)) = self.connections.remove(&connection) else {
-            return;
-        };
+    /// Closes both ends of a connection.
+    fn close(&mut self, connection: u64) {
+        if let Some(ends) = self.connections.remove(&connection) {
+            self.close_at_worker(ends.worker_index, connection);
+        }
+    }
+
+    /// The worker reconnects by itself.
+    pub(super) fn close_at_worker(&mut self, worker_index: usize, connection: u64) {
         let now = self.time().now;
         let worker = &mut self.workers[worker_index];
         if worker.connection == Some(connection) {
@@ -66,7 +93,7 @@ impl World<'_> {
     /// Closes all connections to a node.
     pub(super) fn close_all(&mut self, node: usize) {
         let connections = self.connections.iter();
-        let to_node = connections.filter(|(_, (_, to))| *to == node);
+        let to_node = connections.filter(|(_, ends)| ends.node == node);
         let to_node: Vec<u64> = to_node.map(|(connection, _)| *connection).collect();
         for connection in to_node {
             self.close(connection);
@@ -90,10 +117,9 @@ impl World<'_> {
     pub(super) fn break_connection(&mut self, connection: u64) -> Result<(), String> {
         let ends = self.connections.get(&connection).copied();
         self.close(connection);
-        let Some((worker_index, node)) = ends else {
+        let Some(Connection { worker, node, .. }) = ends else {
             return Ok(());
         };
-        let worker = self.workers[worker_index].id;
         self.step_leader(node, Input::Disconnected { worker })
     }
 
@@ -104,12 +130,12 @@ impl World<'_> {
         connection: u64,
         message: FromWorker,
     ) -> Result<(), String> {
-        let ends = self.connections.get(&connection).copied();
-        let Some((_, node)) = ends.filter(|(worker, _)| *worker == worker_index) else {
+        let Some(&Connection { worker, node, .. }) = self.connections.get(&connection) else {
             return Ok(());
         };
-        let worker = self.workers[worker_index].id;
         match message {
+            FromWorker::Closed => self.break_connection(connection),
+            FromWorker::Hello(_) if self.workers[worker_index].id != worker => Ok(()),
             FromWorker::Hello(status) => {
                 let info = self.workers[worker_index].info();
                 self.step_leader(
@@ -125,50 +151,120 @@ impl World<'_> {
                 self.step_leader(node, Input::Heartbeat { worker, status })
             }
             FromWorker::Events(events) => {
-                let events = self.check_blobs(node, worker, events);
                 if self.has_bug(PlantedBug::AcknowledgesEventsEarly) {
                     for (sequence, _) in &events {
                         let sequence = *sequence;
                         self.send_order(node, worker, Order::Acknowledge { sequence });
                     }
                 }
-                self.step_leader(node, Input::Events { worker, events })
+                self.pass_on(node, worker, events)
             }
         }
     }
 
-    /// Returns the events up to the first checkpoint whose blobs are missing, and tells the worker to upload these again.
-    pub(super) fn check_blobs(
+    /// Passes events to the leader. A checkpoint whose blobs cannot be confirmed is postponed.
+    fn pass_on(
         &mut self,
         node: usize,
         worker: WorkerId,
         events: Vec<(u64, WorkerEvent)>,
-    ) -> Vec<(u64, WorkerEvent)> {
-        if self.has_bug(PlantedBug::AcceptsMissingBlobs) {
-            return events;
-        }
-        let mut accepted = Vec::new();
+    ) -> Result<(), String> {
+        let mut confirmed = Vec::new();
         for (sequence, event) in events {
-            if let WorkerEvent::Checkpointed { id, checkpoint } = &event {
-                let missing: Vec<Digest> = checkpoint
-                    .chunks
-                    .iter()
-                    .map(|c| c.digest)
-                    .filter(|d| !self.is_safely_stored(node, d))
-                    .collect();
-                if !missing.is_empty() {
-                    let order = Order::UploadAgain {
-                        id: *id,
-                        chunks: missing,
-                    };
-                    self.send_order(node, worker, order);
-                    // Events are applied in order, so the ones that follow have to wait.
-                    return accepted;
-                }
+            if self.has_bug(PlantedBug::AcceptsMissingBlobs)
+                || self.confirm_blobs(node, worker, sequence, &event)?
+            {
+                confirmed.push((sequence, event));
+                continue;
             }
-            accepted.push((sequence, event));
+            let events = std::mem::take(&mut confirmed);
+            self.step_leader(node, Input::Events { worker, events })?;
+            self.step_leader(
+                node,
+                Input::EventWaits {
+                    worker,
+                    sequence,
+                    event,
+                },
+            )?;
         }
-        accepted
+        self.step_leader(
+            node,
+            Input::Events {
+                worker,
+                events: confirmed,
+            },
+        )
+    }
+
+    /// Whether a majority has the blobs of an event. Tells the leader of missing blobs.
+    fn confirm_blobs(
+        &mut self,
+        node: usize,
+        worker: WorkerId,
+        sequence: u64,
+        event: &WorkerEvent,
+    ) -> Result<bool, String> {
+        let WorkerEvent::Checkpointed { id, checkpoint } = event else {
+            return Ok(true);
+        };
+        let digests = || checkpoint.blobs().map(|blob| blob.digest);
+        let chunks: Vec<Digest> = digests()
+            .filter(|digest| self.is_missing(node, digest))
+            .collect();
+        if chunks.is_empty() {
+            return Ok(digests().all(|digest| self.upload_blob(node, digest)));
+        }
+        self.step_leader(
+            node,
+            Input::BlobsMissing {
+                worker,
+                sequence,
+                id: *id,
+                chunks,
+            },
+        )?;
+        Ok(false)
+    }
+
+    pub(super) fn receive_at_worker(
+        &mut self,
+        worker_index: usize,
+        order: Order,
+    ) -> Result<(), String> {
+        match order {
+            Order::Discard { id } => self.discard(worker_index, id),
+            Order::Acknowledge { .. } => {
+                self.step_session(worker_index, SessionInput::Order(order))?;
+                self.note_acknowledged(worker_index)
+            }
+            _ => self.step_session(worker_index, SessionInput::Order(order)),
+        }
+    }
+
+    /// The node that answers the requests of a worker now.
+    pub(super) fn reachable_node(&self, worker_index: usize) -> Option<usize> {
+        let ends = self
+            .connections
+            .get(&self.workers[worker_index].connection?)?;
+        (self.silence_left_ms(worker_index) == 0).then_some(ends.node)
+    }
+
+    pub(super) fn send(&mut self, worker_index: usize, message: FromWorker) {
+        let Some(connection) = self.workers[worker_index].connection else {
+            return;
+        };
+        let held_ms = self.held_ms(worker_index, Direction::ToNode);
+        let event = |message| Event::ToNode {
+            worker_index,
+            connection,
+            message: Box::new(message),
+        };
+        match message {
+            // TCP repeats the end of a connection until it arrives.
+            FromWorker::Closed => self.queue.after(held_ms + 1, event(message)),
+            _ => self.transmit(held_ms, event, message),
+        }
     }
 
     pub(super) fn send_order(&mut self, node: usize, worker: WorkerId, order: Order) {
@@ -179,10 +275,15 @@ impl World<'_> {
             return;
         };
         // The worker is no longer connected to this former leader.
-        if self.connections.get(&connection) != Some(&(worker_index, node)) {
+        if self
+            .connections
+            .get(&connection)
+            .is_none_or(|ends| ends.node != node)
+        {
             return;
         }
         self.transmit(
+            self.held_ms(worker_index, Direction::ToWorker),
             |order| Event::ToWorker {
                 worker_index,
                 connection,
@@ -193,17 +294,17 @@ impl World<'_> {
     }
 
     /// Sends a message with a delay. Some are lost or sent twice.
-    pub(super) fn transmit<M: Clone>(&mut self, event: impl Fn(M) -> Event, message: M) {
+    fn transmit<M: Clone>(&mut self, held_ms: u64, event: impl Fn(M) -> Event, message: M) {
         let faults = self.scenario.faults;
         if self.chance(faults.lost_permille) {
             self.report.messages_lost += 1;
             return;
         }
         if self.chance(faults.doubled_permille) {
-            let after = 1 + self.draw(faults.delay_ms_max + 1);
+            let after = held_ms + 1 + self.draw(faults.delay_ms_max + 1);
             self.queue.after(after, event(message.clone()));
         }
-        let after = 1 + self.draw(faults.delay_ms_max + 1);
+        let after = held_ms + 1 + self.draw(faults.delay_ms_max + 1);
         self.queue.after(after, event(message));
     }
 }

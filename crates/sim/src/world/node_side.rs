@@ -2,7 +2,7 @@
 
 use bonfire_consensus::{Input as LogInput, MemoryLog};
 use bonfire_domain::LeaderConfig;
-use bonfire_domain::leader::{Action, Input};
+use bonfire_domain::leader::{Action, Input, WorkerTimeouts};
 
 use super::{Event, World};
 use crate::node::{Node, NodeRequest, Opening};
@@ -26,7 +26,15 @@ impl World<'_> {
         let leader = match bug {
             Some(PlantedBug::TakesOverTooEarly) => LeaderConfig {
                 start_grace_ms: 0,
-                reconnect_ms_max: 0,
+                timeouts: WorkerTimeouts::fixed(0),
+                ..LeaderConfig::default()
+            },
+            Some(PlantedBug::TakesSilenceForDeath) => LeaderConfig {
+                timeouts: WorkerTimeouts::fixed(10_000),
+                ..LeaderConfig::default()
+            },
+            Some(PlantedBug::WaitsForDeadWorkers) => LeaderConfig {
+                timeouts: WorkerTimeouts::fixed(120_000),
                 ..LeaderConfig::default()
             },
             _ => LeaderConfig::default(),
@@ -159,7 +167,7 @@ impl World<'_> {
                 }
                 NodeRequest::IsLeader(true) => {
                     self.deployment.lead(node_index, self.queue.now());
-                    self.distrust_older_copies(node_index);
+                    self.report.elections += 1;
                 }
                 NodeRequest::IsLeader(false) => self.close_all(node_index),
                 NodeRequest::Fatal(reason) => return Err(reason),

@@ -1,14 +1,20 @@
 //! The processes of workers: their sessions and executors, and how both end.
 
-use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::Slot;
+use bonfire_domain::checkpoint_queue::QueueRetention;
+use bonfire_domain::checkpoint_uploads::CheckpointUploads;
 use bonfire_domain::fault::{AttemptEnd, LostCause};
-use bonfire_domain::leader::Input;
-use bonfire_domain::order::WorkerEvent;
+use bonfire_domain::order::{StartOrder, WorkerEvent};
 use bonfire_domain::session::{ExecutorEvent, SessionAction, SessionInput};
-use bonfire_domain::{AttemptId, Slot};
+use bonfire_domain::spec::Spec;
 
 use super::{Event, FromWorker, World};
 use crate::executor::{RunningAttempt, Stop};
+use crate::scenario::PlantedBug;
+use crate::worker::ActiveAttempt;
+
+/// An executor that need not save ends within this time, however long its epoch is.
+const STOP_MS: u64 = 1_000;
 
 impl World<'_> {
     pub(super) fn handle_executor(
@@ -33,55 +39,42 @@ impl World<'_> {
                 SessionAction::Send(events) => {
                     self.send(worker_index, FromWorker::Events(events));
                 }
-                SessionAction::Heartbeat(status) => {
+                SessionAction::Heartbeat(mut status) => {
+                    status.uploading = self.workers[worker_index].uploading();
                     self.send(worker_index, FromWorker::Heartbeat(status));
                 }
                 SessionAction::Begin { slot, order } => {
                     self.begin_server(worker_index, slot, &order);
                     self.begin_job(worker_index, slot, &order);
-                    let attempt = RunningAttempt::begin(&order);
-                    self.begin(worker_index, slot, attempt)?;
+                    self.begin(worker_index, slot, &order)?;
                 }
                 SessionAction::End { slot, save, .. } => {
                     self.end_server(worker_index, slot);
-                    let executor = self.workers[worker_index].slot(slot);
-                    if let Some(attempt) = executor.and_then(|e| e.attempt.as_mut()) {
-                        attempt.stop = match save {
-                            true => Stop::AfterCheckpoint,
-                            false => Stop::Now,
-                        };
-                    }
+                    self.order_end(worker_index, slot, save);
                 }
-                SessionAction::Kill { slot, .. } => self.kill_executor(worker_index, slot)?,
+                SessionAction::Kill { slot, .. } => {
+                    if let Some(attempt) = self.workers[worker_index].attempt(slot) {
+                        attempt.is_overdue = true;
+                    }
+                    self.kill_executor(worker_index, slot)?;
+                }
                 // Simulated members exchange nothing, so they do not need each other's addresses.
                 SessionAction::Meet { .. } | SessionAction::CollectStacks { .. } => {}
-                SessionAction::UploadAgain { id, .. } => self.upload_again(worker_index, id),
-                SessionAction::Exit => {}
+                SessionAction::UploadAgain {
+                    id, step, chunks, ..
+                } => self.upload_again(worker_index, id, step, chunks)?,
+                SessionAction::Exit => self.restart_worker(worker_index, 1_000),
             }
         }
         Ok(())
     }
 
-    pub(super) fn send(&mut self, worker_index: usize, message: FromWorker) {
-        let Some(connection) = self.workers[worker_index].connection else {
-            return;
-        };
-        self.transmit(
-            |message| Event::ToNode {
-                worker_index,
-                connection,
-                message: Box::new(message),
-            },
-            message,
-        );
-    }
-
-    pub(super) fn begin(
-        &mut self,
-        worker_index: usize,
-        slot: Slot,
-        attempt: Option<RunningAttempt>,
-    ) -> Result<(), String> {
+    fn begin(&mut self, worker_index: usize, slot: Slot, order: &StartOrder) -> Result<(), String> {
+        let spec = Spec::from_canonical(&order.spec).map_err(|error| error.to_string())?;
+        let training = RunningAttempt::begin(&spec, order);
+        if let Some(training) = &training {
+            self.check_start(worker_index, &spec, order, training.epoch_ms)?;
+        }
         self.next_incarnation += 1;
         let incarnation = self.next_incarnation;
         let Some(executor) = self.workers[worker_index].slot(slot) else {
@@ -93,8 +86,14 @@ impl World<'_> {
                 slot.0
             ));
         }
-        let after = attempt.as_ref().map_or(0, |a| a.epoch_ms);
-        executor.attempt = attempt;
+        let after = training.as_ref().map_or(0, |a| a.epoch_ms);
+        executor.attempt = training.map(|training| ActiveAttempt {
+            training,
+            uploads: CheckpointUploads::new(QueueRetention::new(&spec, order)),
+            shares_checkpoints: spec.program.is_some() && order.members.len() > 1,
+            is_overdue: false,
+            end: None,
+        });
         executor.incarnation = incarnation;
         self.report.attempts += 1;
         let epoch = Event::Epoch {
@@ -104,6 +103,30 @@ impl World<'_> {
         };
         self.queue.after(after, epoch);
         Ok(())
+    }
+
+    fn order_end(&mut self, worker_index: usize, slot: Slot, save: bool) {
+        let Some(executor) = self.workers[worker_index].slot(slot) else {
+            return;
+        };
+        if let Some(attempt) = &mut executor.attempt {
+            attempt.training.stop = if save {
+                Stop::AfterCheckpoint
+            } else {
+                Stop::Now
+            };
+        }
+        if !save {
+            let incarnation = executor.incarnation;
+            self.queue.after(
+                STOP_MS,
+                Event::Epoch {
+                    worker_index,
+                    slot,
+                    incarnation,
+                },
+            );
+        }
     }
 
     /// An attempt completes an epoch, unless it has ended meanwhile.
@@ -118,77 +141,62 @@ impl World<'_> {
         let Some(executor) = executor.filter(|e| e.incarnation == incarnation) else {
             return Ok(());
         };
-        let Some(attempt) = executor.attempt.as_mut() else {
+        let Some(attempt) = executor
+            .attempt
+            .as_mut()
+            .filter(|attempt| attempt.end.is_none())
+        else {
             return Ok(());
         };
-        let (events, has_ended) = attempt.finish_epoch(wall);
-        let epoch_ms = attempt.epoch_ms;
+        let id = attempt.training.id;
+        let (events, has_ended) = attempt.training.finish_epoch(wall);
         if has_ended {
-            executor.attempt = None;
+            self.costs.note_end(id, self.queue.now());
         } else {
             let next = Event::Epoch {
                 worker_index,
                 slot,
                 incarnation,
             };
-            self.queue.after(epoch_ms, next);
+            self.queue.after(attempt.training.epoch_ms, next);
         }
-        let worker = self.workers[worker_index].id;
+        let mut reports = Vec::new();
         for event in events {
-            // All events take the time of an upload, so that they stay in order.
-            let event = Box::new(event);
-            let after = 1;
-            self.queue.after(
-                after,
-                Event::Upload {
-                    worker_index,
-                    worker,
-                    slot,
-                    event,
-                },
-            );
+            match event {
+                WorkerEvent::Checkpointed { checkpoint, .. } => {
+                    drop(attempt.uploads.add(*checkpoint))
+                }
+                WorkerEvent::Ended { end, .. } => attempt.end = Some(end),
+                evaluation => reports.push(evaluation),
+            }
         }
-        Ok(())
-    }
-
-    /// Passes an event to the session. The blobs of a checkpoint are uploaded before. A blob that is being deleted is refused, and uploaded
-    /// again later.
-    pub(super) fn upload(
-        &mut self,
-        worker_index: usize,
-        slot: Slot,
-        event: WorkerEvent,
-    ) -> Result<(), String> {
-        if let WorkerEvent::Checkpointed { checkpoint, .. } = &event
-            && let Some(node) = self.some_leader()
+        if let Some((step, value)) = attempt.training.late_value()
+            && let Some(checkpoint) = attempt.uploads.add_value(step, value)
         {
-            self.upload_blobs(node, &checkpoint.chunks);
+            self.costs.reported_again.insert((id, step));
+            let checkpoint = Box::new(checkpoint);
+            reports.push(WorkerEvent::Checkpointed { id, checkpoint });
         }
-        self.handle_executor(worker_index, slot, ExecutorEvent::Report(event))
-    }
-
-    pub(super) fn upload_again(&mut self, worker_index: usize, id: AttemptId) {
-        // The event is not acknowledged, so the session sends it again. Only the blobs have to be uploaded here.
-        let Some(node) = self.some_leader() else {
-            return;
-        };
-        let session = &self.workers[worker_index].session;
-        let unpublished = session.unacknowledged_checkpoints();
-        let chunks: Vec<BlobRef> = unpublished
-            .filter(|(attempt, _)| *attempt == id)
-            .flat_map(|(_, checkpoint)| checkpoint.chunks.iter().copied())
-            .collect();
-        self.upload_blobs(node, &chunks);
+        for event in reports {
+            self.handle_executor(worker_index, slot, ExecutorEvent::Report(event))?;
+        }
+        self.advance(worker_index, slot)
     }
 
     pub(super) fn kill_executor(&mut self, worker_index: usize, slot: Slot) -> Result<(), String> {
         self.deployment.kill(worker_index, slot, self.queue.now());
         self.retrainings.kill(worker_index, slot);
-        self.next_incarnation += 1;
-        let incarnation = self.next_incarnation;
-        if let Some(executor) = self.workers[worker_index].slot(slot) {
-            executor.attempt = None;
-            executor.incarnation = incarnation;
+        // The uploads of an attempt outlive its executor.
+        if let Some(attempt) = self.workers[worker_index].attempt(slot) {
+            if attempt.end.is_none() {
+                self.costs.note_end(attempt.training.id, self.queue.now());
+                attempt.end = Some(if attempt.is_overdue {
+                    AttemptEnd::on_order(attempt.training.stop == Stop::AfterCheckpoint)
+                } else {
+                    AttemptEnd::Lost(LostCause::Killed)
+                });
+            }
+            return self.advance(worker_index, slot);
         }
         let worker = self.workers[worker_index].id;
         let ready = Event::Ready {
@@ -201,22 +209,41 @@ impl World<'_> {
         self.handle_executor(worker_index, slot, ExecutorEvent::Died { end })
     }
 
-    /// A worker crashes. Later a new process starts on the same machine.
-    pub(super) fn crash_worker(&mut self, worker_index: usize) -> Result<(), String> {
-        self.report.worker_crashes += 1;
+    /// The process of a worker ends. After `down_ms`, a new process starts on the same machine.
+    pub(super) fn restart_worker(&mut self, worker_index: usize, down_ms: u64) {
         for slot in (0..self.scenario.slots).map(Slot) {
             self.deployment.kill(worker_index, slot, self.queue.now());
             self.retrainings.kill(worker_index, slot);
         }
-        let connection = self.workers[worker_index].connection.take();
+        self.send(worker_index, FromWorker::Closed);
+        // With half of the seeds, the new process has another data directory.
+        let replaces = Some(self.workers[worker_index].id).filter(|_| self.scenario.seed % 4 < 2);
+        self.workers[worker_index] = self.new_worker(replaces);
+        self.queue
+            .after(down_ms, Event::StartWorker { worker_index });
+    }
+
+    pub(super) fn start_worker(&mut self, worker_index: usize) {
         let worker = self.workers[worker_index].id;
-        self.workers[worker_index] = self.new_worker();
-        let ends = connection.and_then(|connection| self.connections.remove(&connection));
-        if let Some((_, node)) = ends {
-            self.step_leader(node, Input::Disconnected { worker })?;
+        if !self.has_bug(PlantedBug::KillsNoLeftovers) {
+            self.costs.kill_leftovers(worker_index, worker);
         }
-        let after = 100 + self.draw(2_000);
-        self.queue.after(after, Event::StartWorker { worker_index });
-        Ok(())
+        for slot in (0..self.scenario.slots).map(Slot) {
+            self.queue.after(
+                20,
+                Event::Ready {
+                    worker_index,
+                    worker,
+                    slot,
+                },
+            );
+        }
+        self.queue.after(
+            5,
+            Event::Connect {
+                worker_index,
+                worker,
+            },
+        );
     }
 }

@@ -367,7 +367,7 @@ fn a_worker_that_returns_keeps_the_trials_that_have_not_started_elsewhere() {
         let moved = room.submit("ann", Some(HOUR), GPU);
         let kept = room.submit("ann", Some(HOUR), "resources: { gpu: 1, workers: 2 }");
         room.submit("ann", Some(HOUR), "resources: { gpu: 2 }");
-        room.pass_without(100, Some(0));
+        room.pass_without(200, Some(0));
         assert_eq!(room.sweep(kept).count(TrialState::Pending), 1);
         if reconnects {
             room.connect(0);
@@ -385,7 +385,7 @@ fn an_attempt_that_returns_but_may_not_go_on_still_saves() {
     for is_leaving in [false, true] {
         let mut room = Room::new(1, 1);
         let job = room.submit("ann", Some(HOUR), GPU);
-        room.pass_without(100, Some(0));
+        room.pass_without(200, Some(0));
         room.machines[0].is_leaving = is_leaving;
         if !is_leaving {
             let (action, at) = (SweepAction::Pause, room.time().wall);
@@ -413,7 +413,7 @@ fn a_worker_gets_an_attempt_back_whose_sweep_was_paused_before_the_loss() {
     room.coordinator.apply(None, vec![pause]);
     // The order to stop does not arrive.
     while room.coordinator.next_order(time).is_some() {}
-    room.pass_without(100, Some(0));
+    room.pass_without(200, Some(0));
     assert_eq!(room.sweep(sweep).trial(0).unwrap().lost, 1);
     room.pass(100);
     let trial = room.sweep(sweep).trial(0).unwrap();
@@ -427,7 +427,7 @@ fn a_worker_gets_an_attempt_back_whose_sweep_was_paused_before_the_loss() {
 fn an_unconfirmed_checkpoint_of_a_lost_worker_is_not_proposed() {
     let mut room = Room::new(1, 1);
     let job = room.submit("ann", Some(HOUR), GPU);
-    room.pass_without(100, Some(0));
+    room.pass_without(200, Some(0));
     let (sweep, time) = (room.sweep(job), room.time());
     let id = sweep.attempt_of(&sweep.trial(0).unwrap());
     let input = Input::EventWaits {

@@ -307,7 +307,8 @@ fn jobs_do_not_outlive_their_coordinator() {
     let sweep = world.submit(8, "");
     world.pass(MINUTE);
     world.kill_leader();
-    world.pass(12 * MINUTE);
+    // Busy workers wait ten minutes. Then the queued jobs start, and wait five.
+    world.pass(17 * MINUTE);
     assert_eq!(world.live_jobs(), 0);
     world.start_leader();
     check_completes(&mut world, sweep);

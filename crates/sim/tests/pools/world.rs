@@ -126,7 +126,7 @@ impl World {
     pub fn start_leader(&mut self) {
         // A worker is alive as long as it is connected, so that fewer heartbeats suffice.
         let config = LeaderConfig {
-            silent_ms_max: u64::MAX,
+            timeouts: bonfire_domain::leader::WorkerTimeouts::WITHOUT_HEARTBEATS,
             ..LeaderConfig::default()
         };
         let (leader, actions) = Leader::new(self.time(), config, &self.cluster);

@@ -13,6 +13,9 @@ use super::{
 };
 use crate::scoring::Metric;
 
+/// The default of `retry.lost`.
+pub(super) const LOST_RETRIES: u32 = 100;
+
 /// Default of `search.scheduler.population`.
 pub(super) const POPULATION: u32 = 16;
 
@@ -106,7 +109,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
         },
         retry: RetrySpec {
             attempts: 3,
-            lost: 100,
+            lost: LOST_RETRIES,
         },
         tracking: TrackingSpec {
             experiment: String::new(),

@@ -267,7 +267,8 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
                 message,
             );
         }
-        program.here = (program.workdir == Some(Workdir::Here)).then(Here::default);
+        program.here =
+            (program.workdir == Some(Workdir::Here)).then(|| Here::new(root, spec.retry));
         check_keep(root, program, sink);
         check_checkpoint_files(root, program, sink);
         check_image(root, program, sink);

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bonfire_domain::Digest;
 use bonfire_domain::checkpoint::CHUNK_BYTES;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::{AttemptId, Digest};
 use bonfire_proto::backoff::Backoff;
 use bonfire_proto::client::ClientError;
 use bonfire_proto::wire::UNUSED_QUERY_BLOBS_MAX;
@@ -57,6 +57,8 @@ pub struct BlobFetcher {
     pub sent_bytes: Arc<AtomicU64>,
     /// The bytes that the task with this clone still has to upload, if it has set them.
     pub left_bytes: Arc<AtomicU64>,
+    /// The attempt for which uploads claim their blobs, because the worker keeps no copies.
+    pub claimant: Option<AttemptId>,
     on_progress: Option<Arc<dyn Fn(u64) + Send + Sync>>,
 }
 
@@ -72,6 +74,7 @@ impl BlobFetcher {
             seed,
             sent_bytes: Arc::default(),
             left_bytes: Arc::default(),
+            claimant: None,
             on_progress: None,
         }
     }
@@ -99,6 +102,7 @@ impl BlobFetcher {
             let mut coordinator = current_coordinator(&mut upstream)
                 .await
                 .ok_or(FetchError::ShuttingDown)?;
+            coordinator.blobs = coordinator.blobs.claiming_for(self.claimant);
             if let Some(on_progress) = &self.on_progress {
                 coordinator.blobs = coordinator.blobs.with_progress(Arc::clone(on_progress));
             }

@@ -110,16 +110,16 @@ pub fn checkpoint(written: &WrittenCheckpoint) -> Checkpoint {
     }
 }
 
-/// Uploads blobs again that the coordinator deleted before their checkpoint was published. `manifests`: of such checkpoints.
+/// Uploads blobs again that the coordinator deleted before their checkpoint was published. `manifest`: of that checkpoint.
 ///
 /// # Errors
 /// [`FetchError::Gone`] if the cache has no intact copy of one of them any more.
 pub async fn upload_again(
     fetcher: &BlobFetcher,
     mut chunks: Vec<Digest>,
-    manifests: Vec<Digest>,
+    manifest: Option<Digest>,
 ) -> Result<(), FetchError> {
-    for manifest in manifests {
+    if let Some(manifest) = manifest {
         let _turn = fetcher.cache.transfer_lock(manifest).lock_owned().await;
         // After an error, the chunks count as missing.
         let sent = upload_parts(fetcher, &kept_files(&fetcher.cache, manifest))
@@ -129,7 +129,6 @@ pub async fn upload_again(
         chunks.retain(|digest| sent.iter().all(|chunk| chunk.digest != *digest));
     }
     for digest in chunks {
-        // The coordinator repeats the order until the upload is complete.
         let lock = fetcher.cache.transfer_lock(digest);
         let _guard = lock.lock().await;
         if !fetcher.has_intact(BlobRef { digest, bytes: 0 }, true).await {

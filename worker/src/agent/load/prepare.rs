@@ -205,7 +205,7 @@ impl Loader {
         if computes_features && task.pieces == StoredPieces::Use {
             features = self.stored_pieces(preparation, rows).await?;
         }
-        let server = self.start_blob_server()?;
+        let server = self.start_blob_server(None)?;
         let preparation = serde_json::to_string(preparation).map_err(|e| failed(Failure::Io, e))?;
         let job = Box::new(PrepareOrder {
             key: Digest::of(server.socket.name.as_bytes()),

@@ -95,7 +95,7 @@ impl Loader {
             };
             remote = Some(RemoteData {
                 cached,
-                socket: server.insert(self.start_blob_server()?).socket.clone(),
+                socket: server.insert(self.start_blob_server(None)?).socket.clone(),
                 memory_bytes,
                 disk_bytes,
                 folder: self.host.spool.clone(),

@@ -14,6 +14,7 @@ use crate::agent::blobs::watch::watch_disk;
 use crate::agent::error::WorkerError;
 use crate::agent::folder::DataFolder;
 use crate::agent::health::{self, Health};
+use crate::agent::link::addresses::CoordinatorAddresses;
 use crate::agent::link::event_queue::EventQueue;
 use crate::agent::link::{Link, SharedReports};
 use crate::agent::load::{Host, Loader};
@@ -56,8 +57,7 @@ impl Agent {
         });
         let (clock, lifetime) = (Clock::start(), config.lifetime());
         let link = Link::start(
-            config.coordinators.clone(),
-            config.address_file.clone(),
+            CoordinatorAddresses::load(config),
             config.token.clone(),
             info.clone(),
             WorkerStatus {

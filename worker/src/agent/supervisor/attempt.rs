@@ -1,12 +1,12 @@
 //! The state of an attempt on its slot, from the first download to the last upload.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::checkpoint_queue::QueueRetention;
-use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::checkpoint_uploads::{CheckpointUploads, lost_checkpoint};
+use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::order::{Listening, Loading, Unreachable, WorkerEvent};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::spec::{Millis, Spec};
@@ -15,6 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::health::Diagnosis;
 use super::keep::Keeping;
+use super::losses::RunningProgram;
 use super::uploads::Progress;
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
@@ -22,7 +23,6 @@ use crate::agent::blobs::server::BlobServer;
 use crate::agent::load::{DataFiles, LoadProgress, Loader};
 use crate::agent::outputs::TrialFolder;
 use crate::agent::slot::Limits;
-use crate::protocol::ends::lost_checkpoint;
 use crate::protocol::frames::WrittenCheckpoint;
 
 /// An executor that waits for space repeats that more often.
@@ -33,6 +33,7 @@ pub(super) struct ActiveAttempt {
     pub(super) id: AttemptId,
     pub(super) loader: Loader,
     pub(super) limits: Limits,
+    pub(super) program: Option<RunningProgram>,
     /// The folder for its temporary files. `None` if it writes none, or if `folder` looks after them.
     pub(super) spool: Option<PathBuf>,
     /// The task that downloads its files. Set until the executor gets the order to begin.
@@ -46,9 +47,11 @@ pub(super) struct ActiveAttempt {
     pub(super) folder: Option<TrialFolder>,
     /// Lets its program read `data.files`.
     pub(super) data_files: Option<DataFiles>,
-    /// Checkpoints that wait for their upload.
-    pub(super) uploads: VecDeque<WrittenCheckpoint>,
-    pub(super) uploading: Option<(WrittenCheckpoint, AbortOnDropHandle<()>)>,
+    /// Whether its executor has got the order to begin.
+    pub(super) has_begun: bool,
+    pub(super) uploads: CheckpointUploads<WrittenCheckpoint>,
+    /// The task of the current upload.
+    pub(super) upload_task: Option<AbortOnDropHandle<()>>,
     pub(super) progress: Progress,
     /// Set while the outputs of its program are stored.
     pub(super) keeping: Option<Keeping>,
@@ -58,10 +61,6 @@ pub(super) struct ActiveAttempt {
     pub(super) has_used_other_gpu: bool,
     /// The epoch of its last metric.
     pub(super) epoch: f64,
-    /// Checkpoints that were uploaded.
-    pub(super) published: Vec<Checkpoint>,
-    /// Values of the objective that a program has reported only after it saved the checkpoint, by the step of the checkpoint.
-    pub(super) late_values: BTreeMap<u64, f64>,
     /// With several workers: the address of this member, and the ids in the last member list that its executor got.
     pub(super) listening: Option<(String, Vec<u16>)>,
     /// With several workers: the member to which this one cannot connect.
@@ -75,7 +74,6 @@ pub(super) struct ActiveAttempt {
     /// Whether the next attempt may use its slot. The slot must get no further orders for it.
     pub(super) has_released_slot: bool,
     pub(super) diagnosis: Diagnosis,
-    pub(super) retention: QueueRetention,
 }
 
 impl ActiveAttempt {
@@ -84,6 +82,7 @@ impl ActiveAttempt {
             loader,
             id,
             limits: Limits::default(),
+            program: None,
             spool: None,
             loading: None,
             load_progress: LoadProgress::default(),
@@ -91,15 +90,14 @@ impl ActiveAttempt {
             blob_server: None,
             folder: None,
             data_files: None,
-            uploads: VecDeque::new(),
-            uploading: None,
+            has_begun: false,
+            uploads: CheckpointUploads::new(QueueRetention::default()),
+            upload_task: None,
             progress: Progress::default(),
             keeping: None,
             devices: Vec::new(),
             has_used_other_gpu: false,
             epoch: 0.0,
-            published: Vec::new(),
-            late_values: BTreeMap::new(),
             listening: None,
             unreachable: None,
             no_space_at: None,
@@ -107,7 +105,6 @@ impl ActiveAttempt {
             end: None,
             has_released_slot: false,
             diagnosis: Diagnosis::default(),
-            retention: QueueRetention::default(),
         }
     }
 
@@ -131,56 +128,30 @@ impl ActiveAttempt {
         })
     }
 
-    /// Queues a checkpoint for upload. Drops waiting checkpoints that would be deleted as soon as this one is uploaded, so that the queue
-    /// does not grow if training is faster than uploads. Returns the folders of the dropped checkpoints.
-    pub(super) fn queue_upload(&mut self, written: WrittenCheckpoint) -> Vec<PathBuf> {
-        self.uploads.push_back(written);
-        self.progress.lost_checkpoint = None;
-        let waiting: Vec<_> = self.uploads.iter().map(|w| (w.step, w.value)).collect();
-        let superseded = self.retention.superseded(&waiting);
-        let (dropped, kept) = self
-            .uploads
-            .drain(..)
-            .partition(|w| superseded.contains(&w.step));
-        self.uploads = kept;
-        let dropped: VecDeque<WrittenCheckpoint> = dropped;
-        dropped.into_iter().map(|written| written.dir).collect()
-    }
-
-    /// Adds the value of a checkpoint that was saved before. If the checkpoint is already published, returns the event that publishes it
-    /// again, with the value.
-    pub(super) fn add_value(&mut self, slot: Slot, step: u64, value: f64) -> Option<SessionInput> {
-        self.late_values.insert(step, value);
-        for waiting in self.uploads.iter_mut().filter(|w| w.step == step) {
-            waiting.value = Some(value);
-        }
-        let index = self.published.iter().position(|c| c.step == step)?;
-        let checkpoint = self.published.remove(index);
-        Some(self.publish(slot, checkpoint))
-    }
-
-    /// Returns the event for an uploaded checkpoint.
-    pub(super) fn publish(&mut self, slot: Slot, mut checkpoint: Checkpoint) -> SessionInput {
-        let late_value = self.late_values.get(&checkpoint.step).copied();
-        checkpoint.value = checkpoint.value.or(late_value);
-        self.published.push(checkpoint.clone());
-        let (id, checkpoint) = (self.id, Box::new(checkpoint));
-        event_input(slot, WorkerEvent::Checkpointed { id, checkpoint })
-    }
-
-    /// Handles a failed upload. If it was the last one of an attempt that has ended, the attempt counts as failed.
-    pub(super) fn fail_upload(&mut self, epoch: u64, error: FetchError) {
-        tracing::error!(trial = ?self.id.trial, %error, "cannot upload a checkpoint");
-        if self.uploads.is_empty() {
-            let reason = format!("the upload failed: {error}");
-            self.progress.lost_checkpoint = Some(lost_checkpoint(epoch, reason));
-        }
-        if self.uploads.is_empty()
-            && matches!(self.end, Some(AttemptEnd::Reached | AttemptEnd::Yielded))
-        {
-            self.end = Some(failed(Failure::Io, error));
+    /// Handles the result of the current upload. Returns the checkpoint to report.
+    pub(super) fn end_upload(
+        &mut self,
+        result: Result<Checkpoint, FetchError>,
+    ) -> Option<Checkpoint> {
+        self.upload_task = None;
+        match result {
+            Ok(checkpoint) => self.uploads.finish(checkpoint),
+            Err(error) => {
+                tracing::error!(trial = ?self.id.trial, %error, "cannot upload a checkpoint");
+                if let Some(newest) = self.uploads.fail(&error.to_string(), &mut self.end) {
+                    let reason = format!("the upload failed: {error}");
+                    self.progress.lost_checkpoint = Some(lost_checkpoint(newest.epoch, reason));
+                }
+                None
+            }
         }
     }
+}
+
+/// The input that reports an uploaded checkpoint.
+pub(super) fn checkpoint_input(slot: Slot, id: AttemptId, checkpoint: Checkpoint) -> SessionInput {
+    let checkpoint = Box::new(checkpoint);
+    event_input(slot, WorkerEvent::Checkpointed { id, checkpoint })
 }
 
 /// The input for the worker's state machine that reports an event.

@@ -7,7 +7,7 @@ use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
 
 use super::SlotSupervisors;
-use super::attempt::event_input;
+use super::attempt::{checkpoint_input, event_input};
 use crate::agent::blobs::remove;
 use crate::agent::slot::SlotEvent;
 use crate::protocol::frames::ExecutorMessage;
@@ -146,7 +146,7 @@ impl SlotSupervisors {
                 Some(id),
             ) => {
                 if let Some(attempt) = self.attempt(slot, id) {
-                    attempt.retention.add_evaluation(step, &metrics);
+                    attempt.uploads.retention.add_evaluation(step, &metrics);
                 }
                 let metrics = metrics.into_iter().collect();
                 let event = WorkerEvent::evaluation(id, (step, epoch), value, metrics, replaces);
@@ -154,18 +154,20 @@ impl SlotSupervisors {
             }
             (ExecutorMessage::Checkpoint(written), Some(id)) => {
                 if let Some(attempt) = self.attempt(slot, id) {
-                    for folder in attempt.queue_upload(*written) {
+                    attempt.progress.lost_checkpoint = None;
+                    for skipped in attempt.uploads.add(*written) {
                         attempt
                             .loader
                             .rights
-                            .spawn(async move { remove(&folder).await });
+                            .spawn(async move { remove(&skipped.dir).await });
                     }
                 }
                 return self.advance(slot, id);
             }
             (ExecutorMessage::CheckpointValue { step, value }, Some(id)) => {
                 let attempt = self.attempt(slot, id);
-                let event = attempt.and_then(|attempt| attempt.add_value(slot, step, value));
+                let checkpoint = attempt.and_then(|attempt| attempt.uploads.add_value(step, value));
+                let event = checkpoint.map(|checkpoint| checkpoint_input(slot, id, checkpoint));
                 return event.into_iter().collect();
             }
             (ExecutorMessage::Withdrawn { step, epoch, value }, Some(id)) => {

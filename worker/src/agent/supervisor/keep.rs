@@ -35,8 +35,7 @@ impl SlotSupervisors {
         }) else {
             return;
         };
-        let is_due =
-            attempt.end.is_some() && attempt.uploading.is_none() && attempt.uploads.is_empty();
+        let is_due = attempt.end.is_some() && attempt.uploads.is_done();
         let Some(mut own) = attempt.folder.take_if(|_| is_due) else {
             return;
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::checkpoint_uploads::CheckpointUploads;
 use bonfire_domain::fault::{AttemptEnd, LostCause};
 use bonfire_domain::outputs::Writer;
 use bonfire_domain::search::Goal;
@@ -65,7 +66,7 @@ impl SlotSupervisors {
         let attempts =
             slots.flat_map(|(slot, one)| one.attempts.iter().map(move |attempt| (slot, attempt)));
         let describe = |(slot, attempt): (Slot, &ActiveAttempt)| {
-            let uploading = attempt.uploading.iter().map(|(written, _)| written);
+            let uploading = attempt.uploads.current().into_iter();
             let lost = AttemptEnd::Lost(LostCause::WorkerGone);
             UnsentAttempt {
                 slot,
@@ -75,10 +76,13 @@ impl SlotSupervisors {
                     true => Some(attempt.loader.spool().join("unsent")),
                     false => attempt.spool.clone(),
                 },
-                uploads: uploading.chain(&attempt.uploads).cloned().collect(),
+                uploads: uploading
+                    .chain(attempt.uploads.waiting())
+                    .cloned()
+                    .collect(),
                 keep: None,
-                published: attempt.published.clone(),
-                late_values: attempt.late_values.clone(),
+                published: attempt.uploads.published().to_vec(),
+                late_values: attempt.uploads.late_values().clone(),
                 lost_checkpoint: attempt.progress.lost_checkpoint.clone(),
                 log_prefix: attempt.log_prefix.clone(),
                 end: attempt.end.clone().unwrap_or(lost),
@@ -115,10 +119,9 @@ impl SlotSupervisors {
             .or_else(|| of_release(unsent.keep?));
         let mut attempt = ActiveAttempt {
             spool: unsent.spool.filter(|_| folder.is_none()),
-            uploads: unsent.uploads.into(),
+            uploads: CheckpointUploads::adopt(unsent.uploads, unsent.published, unsent.late_values),
             folder: folder.map(|folder| TrialFolder { folder, lock: None }),
-            published: unsent.published,
-            late_values: unsent.late_values,
+            has_begun: true,
             end: Some(unsent.end),
             // The machine's state today says nothing about a failure back then.
             diagnosis: Diagnosis::Done,

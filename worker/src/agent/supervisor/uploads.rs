@@ -5,28 +5,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use bonfire_domain::checkpoint_uploads::{NOT_KEPT, lost_checkpoint};
 use bonfire_domain::fault::{AttemptEnd, SAVED_NOTHING};
 use bonfire_domain::metric::LogLine;
 use bonfire_domain::order::{Uploading, WorkerEvent};
-use bonfire_domain::session::SessionInput;
+use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::attempt::{ActiveAttempt, event_input};
+use super::attempt::{ActiveAttempt, checkpoint_input, event_input};
 use super::health::Diagnosis;
 use super::{SlotSupervisors, TaskResult, send_order};
 use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::{publish, remove};
 use crate::agent::slot::SlotOrder;
 use crate::machine::clock;
-use crate::protocol::ends::lost_checkpoint;
 use crate::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 
 /// Shorter uploads are not shown.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 const DISCARDED: &str = "the trial was cancelled without --save, or this worker counted as lost";
-/// The topic of the warning that a trial's newest checkpoint was not kept.
-const NOT_KEPT: &str = "checkpoint-not-kept";
 
 /// How far an attempt is with storing what it has written.
 #[derive(Default)]
@@ -102,16 +100,16 @@ impl ActiveAttempt {
     }
 
     fn left_bytes(&self) -> u64 {
-        let is_uploading = self.uploading.is_some() || self.keeping.is_some();
+        let is_uploading = self.upload_task.is_some() || self.keeping.is_some();
         let own = self.progress.left_bytes.load(Ordering::Relaxed);
-        let waiting: u64 = self.uploads.iter().map(bytes_to_upload).sum();
+        let waiting: u64 = self.uploads.waiting().map(bytes_to_upload).sum();
         own * u64::from(is_uploading) + waiting + self.progress.shared_left_bytes
     }
 
     /// Whether it saves, and waits neither for the fleet nor for space.
     fn is_working(&self) -> bool {
         let has_work = self.end.is_none() && (self.folder.is_some() || self.progress.storing > 0);
-        has_work && self.uploading.is_none() && self.left_bytes() == 0 && !self.needs_disk()
+        has_work && self.upload_task.is_none() && self.left_bytes() == 0 && !self.needs_disk()
     }
 }
 
@@ -147,15 +145,9 @@ impl SlotSupervisors {
         let Some((slot, orders, attempt)) = found else {
             return vec![];
         };
-        let uploading = attempt.uploading.take().map(|(written, _)| written.epoch);
-        let newest = attempt.uploads.back().map(|written| written.epoch);
-        attempt.uploads.clear();
-        if let Some(epoch) = newest.or(uploading) {
-            attempt.progress.lost_checkpoint = Some(lost_checkpoint(epoch, DISCARDED));
-            // Without its weights, the trial is not completed.
-            if attempt.end == Some(AttemptEnd::Reached) {
-                attempt.end = Some(AttemptEnd::Stopped);
-            }
+        attempt.upload_task = None;
+        if let Some(newest) = attempt.uploads.discard(&mut attempt.end) {
+            attempt.progress.lost_checkpoint = Some(lost_checkpoint(newest.epoch, DISCARDED));
         }
         if attempt.end.is_none() {
             let note = format!("not kept ({DISCARDED}): checkpoints that were not stored yet");
@@ -186,7 +178,7 @@ impl SlotSupervisors {
             return inputs;
         };
         let is_over = |attempt: &mut ActiveAttempt| {
-            let is_busy = attempt.uploading.is_some() || attempt.keeping.is_some();
+            let is_busy = !attempt.uploads.is_done() || attempt.keeping.is_some();
             let is_busy = is_busy || matches!(attempt.diagnosis, Diagnosis::Running { .. });
             attempt.id == id && attempt.end.is_some() && attempt.loading.is_none() && !is_busy
         };
@@ -198,6 +190,10 @@ impl SlotSupervisors {
                 true => supervisor.hand_backs.saturating_add(1),
                 false => 0,
             };
+            if !attempt.has_begun {
+                let event = ExecutorEvent::Unstarted { id };
+                inputs.push(SessionInput::Executor { slot, event });
+            }
             inputs.extend(
                 self.report_end(attempt)
                     .map(|event| event_input(slot, event)),
@@ -223,26 +219,23 @@ impl SlotSupervisors {
             attempt.progress.since.get_or_insert_with(Instant::now);
             attempt.progress.shared_left_bytes = 0;
         }
-        while attempt.uploading.is_none()
-            && let Some(written) = attempt.uploads.pop_front()
-        {
+        while let Some(written) = attempt.uploads.start_next() {
             if written.manifest.is_none() && written.content == Content::Chunks {
-                let checkpoint = publish::checkpoint(&written);
-                inputs.push(attempt.publish(slot, checkpoint));
+                let checkpoint = attempt.uploads.finish(publish::checkpoint(&written));
+                inputs.extend(checkpoint.map(|checkpoint| checkpoint_input(slot, id, checkpoint)));
                 continue;
             }
             let bytes = bytes_to_upload(&written);
             let fetcher = attempt.progress.next_upload(&attempt.loader.fetcher, bytes);
             let (id, results) = (attempt.id, self.results.clone());
-            let upload = written.clone();
             let task = attempt.loader.rights.spawn(async move {
-                let result = publish::upload(&fetcher, upload).await;
+                let result = publish::upload(&fetcher, written).await;
                 // Fails only if the agent has ended.
                 let _ = results
                     .send(TaskResult::Uploaded { slot, id, result })
                     .await;
             });
-            attempt.uploading = Some((written, AbortOnDropHandle::new(task)));
+            attempt.upload_task = Some(AbortOnDropHandle::new(task));
         }
         inputs
     }
@@ -254,7 +247,7 @@ impl SlotSupervisors {
         let note = progress.lost_checkpoint.or(lost_part);
         let has_yielded = attempt.end == Some(AttemptEnd::Yielded) && id.attempt.member() == 0;
         let has_yielded = has_yielded && !progress.is_handed_back;
-        let result = match attempt.published.is_empty() {
+        let result = match attempt.uploads.published().is_empty() {
             true => SAVED_NOTHING.to_owned(),
             false => AttemptEnd::Yielded.to_string(),
         };

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use bonfire_domain::cluster::POSTPONED_MAX;
 use bonfire_domain::leader;
-use bonfire_domain::order::{Order, WorkerEvent};
-use bonfire_proto::ToWorker;
+use bonfire_domain::order::WorkerEvent;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -98,11 +97,16 @@ async fn check_and_pass_on(session: Session, event: Numbered) -> bool {
     };
     missing.extend(condemned);
     missing.sort_unstable();
+    let sequence = event.0;
     let (events, incomplete) = separate_incomplete(vec![event], &missing);
     for (id, chunks) in incomplete {
         tracing::info!(%worker, chunks = chunks.len(), "blobs of a checkpoint are missing");
-        let order = Order::UploadAgain { id, chunks };
-        let _ = session.orders.try_send(ToWorker::Order(order));
+        session.pass_on(leader::Input::BlobsMissing {
+            worker,
+            sequence,
+            id,
+            chunks,
+        });
     }
     let is_complete = !events.is_empty();
     if is_complete {

@@ -175,7 +175,10 @@ impl Leader {
         if is_infra || crate::reason::has_filled_disk(end) {
             return None;
         }
-        if let Some(trouble) = self.trouble_of(cluster, id) {
+        let trouble = self
+            .trouble_of(cluster, id)
+            .or_else(|| self.silence_in_group(time, cluster, id));
+        if let Some(trouble) = trouble {
             return may_restart.then_some(trouble);
         }
         // Of the members of a group, the first one that fails is the suspect. Events may also be repeated.
@@ -189,7 +192,8 @@ impl Leader {
             }
             let is_last = failure.fault().retry == Retry::Never
                 || trial.faults + 1 >= sweep.spec.retry.attempts;
-            let runs_once = sweep.spec.program.iter().any(|program| program.runs_once);
+            let runs_once = sweep.spec.program.iter().any(|program| program.runs_once)
+                || !sweep.spec.may_start_over();
             let incident = self.incident(time, cluster, (worker, sweep, trial), end)?;
             self.record_incident(
                 time,

@@ -4,16 +4,13 @@ use crate::ability::Abilities;
 use crate::cluster::{Cluster, Turn, WorkerState};
 use crate::command::{Admission, Command};
 use crate::fault::{AttemptEnd, LostCause};
-use crate::id::{Now, WorkerId};
+use crate::id::{AttemptId, Now, WallMs, WorkerId};
 use crate::job::JOB_LABEL;
 use crate::leader::files::keep_earlier_files;
 use crate::leader::member_ends::{judge_loss, judge_member_end};
-use crate::leader::{Action, Leader, Loss, Pending, Time, orders};
+use crate::leader::{Action, Leader, Pending, Time, orders};
 use crate::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
 use crate::placement::is_server;
-
-/// The least time to connect again. The last message may be old already when a stream breaks, if a coordinator on its way has hung.
-const RECONNECT_MS_MIN: u64 = 2_000;
 
 /// What the leader knows about the connection of a worker.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,8 +22,16 @@ pub struct Contact {
     pub abilities: Option<Abilities>,
     /// When it last sent something. A new leader starts with a time in the future, which gives workers longer to connect.
     pub last_message: Now,
-    /// For how long it had been silent when its stream broke.
-    pub silent_before_ms: u64,
+    /// The same time for users; `None` if this leader has never heard it.
+    pub last_heard: Option<WallMs>,
+    /// See [`WorkerTimeouts::silent_ms`](crate::leader::WorkerTimeouts::silent_ms).
+    pub is_silent: bool,
+    /// When its last silence ended.
+    pub returned: Option<Now>,
+    /// If its stream has closed before it was silent: how long after its last message.
+    pub closed_after_ms: Option<u64>,
+    /// Whether an operator has ended the wait for it.
+    pub is_given_up: bool,
     pub status: WorkerStatus,
     pub disk_full_since: Option<Now>,
     /// Whether it runs as a job of a cluster.
@@ -44,13 +49,31 @@ impl Contact {
             info: None,
             abilities: None,
             last_message,
-            silent_before_ms: 0,
+            last_heard: None,
+            is_silent: false,
+            returned: None,
+            closed_after_ms: None,
+            is_given_up: false,
             status: WorkerStatus::default(),
             is_job: false,
             is_replaced: false,
             predecessor: None,
             disk_full_since: None,
         }
+    }
+
+    pub fn answers(&self) -> bool {
+        self.connected && !self.is_silent
+    }
+
+    fn hear(&mut self, time: Time) {
+        if self.is_silent {
+            self.returned = Some(time.now);
+        }
+        self.last_message = time.now;
+        self.last_heard = Some(time.wall);
+        self.is_silent = false;
+        self.is_given_up = false;
     }
 }
 
@@ -77,17 +100,17 @@ impl Leader {
     ) -> Vec<Action> {
         let worker = info.worker;
         let has_joined = cluster.worker(worker).is_some_and(|w| w.info == info);
+        let earlier = self.contact(worker);
         let contact = Contact {
             connected: true,
             info: Some(info.clone()),
             abilities: Some(abilities),
-            last_message: time.now,
-            silent_before_ms: 0,
+            is_silent: earlier.is_some_and(|earlier| earlier.is_silent),
+            returned: earlier.and_then(|earlier| earlier.returned),
             status: status.clone(),
             is_job: info.labels.contains_key(JOB_LABEL),
-            is_replaced: false,
             predecessor: self.closed_predecessor(cluster, &info, status.replaces),
-            disk_full_since: None,
+            ..Contact::absent(time.now)
         };
         self.contacts.insert(worker, contact);
         self.record_return(time, &info, status.replaces);
@@ -120,7 +143,7 @@ impl Leader {
         let Some(contact) = self.contacts.get_mut(&worker) else {
             return vec![];
         };
-        contact.last_message = time.now;
+        contact.hear(time);
         contact.is_replaced = false;
         contact.status = status.clone();
         let since = contact.disk_full_since.unwrap_or(time.now);
@@ -137,6 +160,7 @@ impl Leader {
         if let Some(info) = info.filter(|_| must_join) {
             return vec![self.join(time, cluster, info, status.first_unacknowledged)];
         }
+        let confirmations = self.confirm_ends(time, cluster, worker, &status);
         match cluster.worker(worker) {
             None => self.hide_resumable(cluster, worker, &mut status),
             Some(_) if !self.is_changing(worker) => drop(self.stranded.remove(&worker)),
@@ -160,6 +184,7 @@ impl Leader {
                 }
             }
         }
+        actions.extend(confirmations);
         actions.extend(self.connect_ready(cluster, &status));
         if status.leaving {
             actions.extend(self.drain(time, cluster, worker, &status));
@@ -168,12 +193,12 @@ impl Leader {
     }
 
     /// Whether a command that adds, removes or drains this worker is proposed but not applied yet.
-    fn is_changing(&self, worker: WorkerId) -> bool {
+    pub(in crate::leader) fn is_changing(&self, worker: WorkerId) -> bool {
         self.pending.values().any(|p| p.worker == Some(worker))
     }
 
     /// Proposes the commands that add, remove or drain a worker.
-    fn change_worker(&mut self, worker: WorkerId, commands: Vec<Command>) -> Action {
+    pub(super) fn change_worker(&mut self, worker: WorkerId, commands: Vec<Command>) -> Action {
         let pending = Pending {
             worker: Some(worker),
             ..Pending::default()
@@ -238,61 +263,31 @@ impl Leader {
         cluster.worker(worker).is_some() && !connected && !self.is_changing(worker)
     }
 
-    pub(in crate::leader) fn disconnected(&mut self, time: Time, worker: WorkerId) -> Vec<Action> {
+    pub(in crate::leader) fn disconnected(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+    ) -> Vec<Action> {
         let Some(contact) = self.contacts.get_mut(&worker) else {
             return vec![];
         };
         contact.connected = false;
-        contact.silent_before_ms = time.now.since(contact.last_message);
+        let silent_ms = time.now.since(contact.last_message);
+        contact.closed_after_ms = (silent_ms < self.config.timeouts.silent_ms).then_some(silent_ms);
         if contact.status.leaving && contact.status.attempts.is_empty() {
             // It has left as planned, so there is no need to wait for it.
             if let Some(info) = contact.info.clone() {
                 self.record_away(time, info);
             }
             self.forget_loss(worker);
-            return vec![self.lose(time, worker)];
+            return vec![self.lose(time, cluster, worker)];
         }
         vec![]
     }
 
-    /// Removes workers that were disconnected or silent for too long.
-    pub(in crate::leader) fn remove_silent_workers(
-        &mut self,
-        time: Time,
-        cluster: &Cluster,
-    ) -> Vec<Action> {
-        let mut actions = Vec::new();
-        for worker in cluster.workers() {
-            let id = worker.id();
-            let contact = self
-                .contacts
-                .entry(id)
-                .or_insert_with(|| Contact::absent(time.now));
-            let (silent_ms, reconnect_ms) =
-                (self.config.silent_ms_max, self.config.reconnect_ms_max);
-            let (limit, loss) = match (contact.connected, &contact.info) {
-                (true, _) => (silent_ms, Loss::Silent { ms: silent_ms }),
-                (false, Some(_)) => {
-                    let least_ms = silent_ms.min(contact.silent_before_ms + RECONNECT_MS_MIN);
-                    (reconnect_ms.max(least_ms), Loss::Disconnected)
-                }
-                (false, None) => (reconnect_ms, Loss::NeverConnected),
-            };
-            let is_silent = time.now.since(contact.last_message) >= limit;
-            let is_replaced = contact.is_replaced;
-            if is_silent && !self.is_changing(id) {
-                if !is_replaced {
-                    self.record_loss(time, worker, loss);
-                    self.record_stranded(time, cluster, worker);
-                }
-                actions.push(self.remove(time, cluster, id));
-            }
-        }
-        actions
-    }
-
     /// Removes a worker that has not left as planned.
-    fn remove(&mut self, time: Time, cluster: &Cluster, worker: WorkerId) -> Action {
+    pub(super) fn remove(&mut self, time: Time, cluster: &Cluster, worker: WorkerId) -> Action {
         // A new leader has no description of a worker that has not connected to it.
         let is_job = |state: &WorkerState| state.info.labels.contains_key(JOB_LABEL);
         let at = time.wall;
@@ -301,18 +296,38 @@ impl Leader {
             false => (LostCause::WorkerGone, Command::Lose { worker, at }),
         };
         let state = cluster.worker(worker).into_iter();
-        for (_, id) in state.flat_map(WorkerState::attempts) {
+        let members: Vec<AttemptId> = state
+            .flat_map(WorkerState::attempts)
+            .map(|(_, id)| id)
+            .collect();
+        for &id in &members {
             self.record_cut_short(time, cluster, worker, id);
         }
         let mut commands = self.excuse_peers_of(cluster, worker);
-        commands.extend(judge_loss(cluster, worker, cause, at));
+        commands.extend(self.guard_loss(cluster, worker));
+        commands.extend(judge_loss(
+            cluster,
+            worker,
+            &members,
+            &AttemptEnd::Lost(cause),
+            at,
+        ));
         commands.push(command);
         self.change_worker(worker, commands)
     }
 
-    pub(in crate::leader) fn lose(&mut self, time: Time, worker: WorkerId) -> Action {
+    pub(in crate::leader) fn lose(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+    ) -> Action {
         let at = time.wall;
-        self.change_worker(worker, vec![Command::Lose { worker, at }])
+        let commands = self
+            .guard_loss(cluster, worker)
+            .into_iter()
+            .chain([Command::Lose { worker, at }]);
+        self.change_worker(worker, commands.collect())
     }
 
     /// Lets the worker's later events go on without one whose blobs cannot be confirmed now.
@@ -324,7 +339,7 @@ impl Leader {
         (sequence, event): (u64, WorkerEvent),
     ) -> Vec<Action> {
         if let Some(contact) = self.contacts.get_mut(&worker) {
-            contact.last_message = time.now;
+            contact.hear(time);
         }
         // Two events change nothing, so their blobs do not matter: one that is repeated, and a checkpoint of an outdated attempt.
         let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
@@ -353,7 +368,7 @@ impl Leader {
         events: Vec<(u64, WorkerEvent)>,
     ) -> Vec<Action> {
         if let Some(contact) = self.contacts.get_mut(&worker) {
-            contact.last_message = time.now;
+            contact.hear(time);
         }
         // Its attempts seem to have ended, but may be back by the time that these events are applied. The worker sends them again.
         if self.may_get_attempts_back(cluster, worker) {
@@ -387,11 +402,13 @@ impl Leader {
                 pending.ends.push((id.trial, slot));
             }
             keep_earlier_files(cluster, &mut event);
+            pending.published.extend(self.published_blobs(&event));
             if let WorkerEvent::Ended { id, end } = &mut event {
                 commands.extend(judge_member_end(cluster, *id, end, time.wall));
                 if !has_yielded {
                     commands.extend(self.judge_end(time, cluster, (worker, *id), end));
                 }
+                commands.extend(self.guard_end(cluster, worker, *id, end, &commands));
             }
             commands.push(Command::Report {
                 worker,

@@ -24,6 +24,8 @@ pub enum Loss {
     NeverConnected,
     #[error("its job was killed, or cut off from the coordinator")]
     JobEnded,
+    #[error("it was silent, and a drain has ended the wait")]
+    GivenUp,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -104,7 +106,9 @@ impl Leader {
             .retain(|lost| time.now.since(lost.since) < REMEMBERED_MS);
         self.away
             .retain(|(_, since)| time.now.since(*since) < AWAY_MS);
-        self.stranded
-            .retain(|_, all| all.iter().any(|one| time.now.since(one.since) < AWAY_MS));
+        self.stranded.retain(|worker, all| {
+            self.unconfirmed.contains_key(worker)
+                || all.iter().any(|one| time.now.since(one.since) < AWAY_MS)
+        });
     }
 }

@@ -2,24 +2,18 @@
 //! runs.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use crate::cluster::{Cluster, StopRequest, WorkerState};
+use crate::cluster::{Cluster, StrandedAttempt, Sweep, WorkerState};
 use crate::command::Command;
 use crate::hold::{Closure, machine_of};
 use crate::id::{AttemptId, Now, WorkerId};
 use crate::leader::{Leader, Time};
 use crate::order::{WorkerInfo, WorkerStatus};
-use crate::placement::Place;
 
-/// An attempt that ran only on a worker that was lost. A new leader does not know it.
+/// A new leader knows only those of trials in place, which cannot start elsewhere instead.
 #[derive(Clone, Debug)]
 pub(in crate::leader) struct Stranded {
-    id: AttemptId,
-    members: Vec<(AttemptId, Place)>,
-    /// The attempt is only given back while these two are unchanged.
-    spec: Arc<str>,
-    target_epoch: u64,
+    attempt: StrandedAttempt,
     pub(in crate::leader) since: Now,
 }
 
@@ -62,19 +56,8 @@ impl Leader {
     ) {
         let mut seen = BTreeSet::new();
         let stranded = |id: AttemptId| {
-            let sweep = cluster.sweep(id.trial.sweep)?;
-            let trial = cluster.current(id)?;
-            let ids = cluster.fleet().members(id).into_iter().map(|(id, _)| id);
-            let members: Vec<(AttemptId, Place)> = ids.zip(cluster.places_of(id)).collect();
-            let is_whole = members.iter().all(|(_, on)| on.worker == worker.id());
-            // A pause or a drain only wants the slot. A member that has ended before may have decided how the attempt ends.
-            let may_go_on = matches!(trial.stop_request, None | Some(StopRequest::Yield));
-            let is_undecided = may_go_on && trial.history.last()?.ended.is_none();
-            (is_whole && is_undecided).then(|| Stranded {
-                id,
-                members,
-                spec: Arc::clone(&sweep.spec_text),
-                target_epoch: trial.target_epoch,
+            Some(Stranded {
+                attempt: cluster.strand(id, worker.id())?,
                 since: time.now,
             })
         };
@@ -82,6 +65,22 @@ impl Leader {
         let ids = ids.filter(|id| seen.insert(*id));
         self.stranded
             .insert(worker.id(), ids.filter_map(stranded).collect());
+    }
+
+    /// Takes over the stranded attempts that are in the replicated state.
+    pub(in crate::leader) fn adopt_stranded(&mut self, time: Time, cluster: &Cluster) {
+        for attempt in cluster.sweeps().flat_map(Sweep::returnable_in_place) {
+            if let Some((_, place)) = attempt.members.first() {
+                let stranded = Stranded {
+                    attempt: attempt.clone(),
+                    since: time.now,
+                };
+                self.stranded
+                    .entry(place.worker)
+                    .or_default()
+                    .push(stranded);
+            }
+        }
     }
 
     /// Whether a worker is lost, and has left attempts behind.
@@ -100,15 +99,14 @@ impl Leader {
         cluster: &'a Cluster,
         worker: WorkerId,
         status: &'a WorkerStatus,
-    ) -> impl Iterator<Item = &'a Stranded> {
+    ) -> impl Iterator<Item = &'a StrandedAttempt> {
         let all = self.stranded.get(&worker).into_iter().flatten();
-        all.filter(move |one| {
-            let (id, mut members) = (one.id.trial, one.members.iter());
-            let spec = cluster.sweep(id.sweep).map(|sweep| &sweep.spec_text);
-            cluster.can_resume(one.id)
-                && spec == Some(&one.spec)
-                && cluster.trial(id).map(|trial| trial.target_epoch) == Some(one.target_epoch)
-                && members.all(|(member, _)| status.attempts.contains(member))
+        all.map(|one| &one.attempt).filter(move |one| {
+            cluster.can_give_back(one)
+                && one
+                    .members
+                    .iter()
+                    .all(|(member, _)| status.attempts.contains(member))
         })
     }
 
@@ -141,7 +139,7 @@ impl Leader {
             to: info.worker,
             name: info.name.clone(),
         };
-        let resume = |one: &Stranded| Command::ResumeAttempt {
+        let resume = |one: &StrandedAttempt| Command::ResumeAttempt {
             members: one.members.clone(),
             at: time.wall,
         };

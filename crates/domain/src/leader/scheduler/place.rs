@@ -92,6 +92,8 @@ impl Leader {
             // A job may end before the turn of a queued trial has come.
             Some(_) if self.contacts.values().any(|contact| contact.is_job) => false,
             Some(_) if is_server(&sweep.spec) || reuses_slots(&sweep.spec) => false,
+            // After the loss of the worker, nobody would know whether a queued trial had begun in its folder.
+            Some(_) if sweep.spec.runs_in_place() => false,
             Some(search) => {
                 search.scheduler == SchedulerKind::None && !self.sampler_uses_results(sweep)
             }

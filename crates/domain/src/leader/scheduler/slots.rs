@@ -50,7 +50,7 @@ impl Leader {
     /// Whether attempts can start on a worker now.
     pub(in crate::leader) fn is_reachable(&self, worker: WorkerId) -> bool {
         let contact = self.contacts.get(&worker);
-        contact.is_some_and(|c| c.connected && !c.status.leaving && !c.status.disk_full)
+        contact.is_some_and(|c| c.answers() && !c.status.leaving && !c.status.disk_full)
     }
 
     /// How many members of a sweep's attempts a worker can run at a time, or what it lacks.

@@ -38,7 +38,10 @@ impl Leader {
         let mut by_needs = BTreeMap::new();
         let reason = |sweep: &Sweep| {
             let id = sweep.id;
-            if let Some(reason) = of_attempts.remove(&id) {
+            if let Some(reason) = sweep
+                .why_paused_in_place()
+                .or_else(|| of_attempts.remove(&id))
+            {
                 return Some((id, reason));
             }
             if !self.agenda.is_queued(id) || !sweep.running().is_empty() || starting.contains(&id) {
@@ -186,7 +189,10 @@ impl Leader {
     fn worker_problems(&self, cluster: &Cluster) -> Vec<(TrialId, String)> {
         let mut problems = Vec::new();
         for worker in cluster.workers() {
-            let Some(contact) = self.contact(worker.id()).filter(|c| c.connected) else {
+            if let Some(reason) = self.why_silent(cluster, worker.id()) {
+                problems.extend(worker.attempts().map(|(_, id)| (id.trial, reason.clone())));
+            }
+            let Some(contact) = self.contact(worker.id()).filter(|c| c.answers()) else {
                 continue;
             };
             if let Some(reason) = self.why_disk_full(cluster, worker.id()) {
@@ -227,6 +233,9 @@ impl Leader {
         let Some(trial) = sweep.trial(id.number) else {
             return vec!["no such trial".to_owned()];
         };
+        if let Some(reason) = sweep.why_trial_paused_in_place(&trial) {
+            return vec![reason];
+        }
         let mut reasons = Vec::new();
         match trial.state {
             TrialState::Running | TrialState::Pending if sweep.spec.is_external() => {
@@ -308,6 +317,9 @@ impl Leader {
             }
             TrialState::Paused => reasons.push("its sweep is paused".to_owned()),
             terminal => reasons.push(trial.why().unwrap_or_else(|| terminal.name().to_owned())),
+        }
+        if !trial.state.is_terminal() {
+            reasons.extend(sweep.why_paused_by_restore());
         }
         reasons
     }

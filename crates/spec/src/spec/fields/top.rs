@@ -202,7 +202,7 @@ pub(in super::super) const TAIL: &[Field] = &[
     Field::new(
         "retry.lost",
         FieldType::int(0, 1_000_000),
-        "how often a trial is restarted after failures that it did not cause, such as a lost worker or a disk error",
+        "how often a trial is restarted after failures that it did not cause, such as a lost worker or a disk error. With workdir: here, a trial without a checkpoint is restarted only if the spec sets this key",
         accessors!(retry.lost),
     ),
     Field::new(

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Node, Piece, Program, RESUME, Sink, Spec, parameter_names, pieces};
+use crate::spec::RetrySpec;
+use crate::spec::defaults::LOST_RETRIES;
 
 /// The placeholder for the name of a trial, such as `train-k2f-3`.
 pub(super) const TRIAL: &str = "trial";
@@ -19,6 +21,38 @@ pub struct Here {
     /// Only workers get these variables. No document may have them.
     pub shell: BTreeMap<String, String>,
     pub umask: Option<u32>,
+    /// Whether the spec itself sets `retry.lost` to its default value. Any other value shows by itself that the spec has set it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sets_default_retries: bool,
+}
+
+impl Here {
+    pub(super) fn new(root: &Node, retry: RetrySpec) -> Here {
+        Here {
+            sets_default_retries: retry.lost == LOST_RETRIES && root.find("retry.lost").is_some(),
+            ..Here::default()
+        }
+    }
+}
+
+impl Spec {
+    /// Whether the trials run in their user's own folder.
+    pub fn runs_in_place(&self) -> bool {
+        self.program.iter().any(|program| program.here.is_some())
+    }
+
+    /// Whether an interrupted trial without a checkpoint may begin again. In place it could overwrite its own weights, so the spec must
+    /// ask for that.
+    pub fn may_start_over(&self) -> bool {
+        let here = self
+            .program
+            .as_ref()
+            .and_then(|program| program.here.as_ref());
+        here.is_none_or(|here| {
+            let sets_retries = here.sets_default_retries || self.retry.lost != LOST_RETRIES;
+            (sets_retries && self.retry.lost > 0) || self.resources.preemptible == Some(true)
+        })
+    }
 }
 
 impl Program {

@@ -16,6 +16,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
 use bonfire_collective::{Group, GroupError};
+use bonfire_domain::checkpoint_uploads::lost_checkpoint;
 use bonfire_launch::files::remove;
 
 use self::offer::{Agreed, Offer, agree};
@@ -25,7 +26,6 @@ use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{BESIDE, copy};
 use crate::executor::program::report::metrics::Shard;
 use crate::executor::trial::Trial;
-use crate::protocol::ends::lost_checkpoint;
 use crate::protocol::frames::{BlobSocket, ExecutorMessage};
 
 /// Maximum number of bytes that a worker sends at once.

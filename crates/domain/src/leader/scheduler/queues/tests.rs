@@ -49,7 +49,7 @@ impl Fleet {
     fn new(workers: &[&[&str]], is_compared: bool) -> Fleet {
         let (cluster, time) = (Cluster::new(), Time::default());
         let config = LeaderConfig {
-            silent_ms_max: u64::MAX,
+            timeouts: crate::leader::WorkerTimeouts::WITHOUT_HEARTBEATS,
             ..LeaderConfig::default()
         };
         let (leader, _) = Leader::new(time, config, &cluster);

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bonfire_domain::checkpoint_queue::QueueRetention;
+use bonfire_domain::checkpoint_uploads::lost_checkpoint;
 
 use super::super::checkpoint::PendingCheckpoint;
 use super::{LocalFiles, delete};
 use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::BESIDE;
 use crate::executor::trial::Trial;
-use crate::protocol::ends::lost_checkpoint;
 use crate::protocol::frames::ExecutorMessage;
 use crate::protocol::spool::note_saved;
 

@@ -1,0 +1,47 @@
+//! Passes the claims of uploads to the leader, which then keeps their blobs (`crates/domain/src/leader/garbage.rs`).
+
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use bonfire_domain::{Digest, leader};
+use bonfire_proto::blobs::claim::claimant;
+use http::Method;
+
+use super::blobs::being_deleted;
+use crate::api::context::Context;
+use crate::app::Input;
+
+/// Claims the blob of a request before its handler says that the blob is stored.
+pub(crate) async fn claim_blob(
+    State(context): State<Context>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if let Some(id) = claimant(request.headers())
+        && request.method() != Method::GET
+        && let Some(rest) = request.uri().path().strip_prefix("/v1/blobs/")
+        && let Some(digest) = rest.split('/').next().and_then(Digest::parse)
+    {
+        let id = context.restore_mark.attempt(id);
+        // Fails only while the coordinator stops.
+        let _ = context
+            .app
+            .send(Input::Leader(leader::Input::BlobClaimed { id, digest }))
+            .await;
+        if is_deleting(&context, digest).await {
+            return being_deleted();
+        }
+    }
+    next.run(request).await
+}
+
+/// See [`leader::Leader::is_deleting`].
+pub(super) async fn is_deleting(context: &Context, digest: Digest) -> bool {
+    let read = context
+        .app
+        .read_local(move |view| Some(view.leader?.is_deleting(view.cluster, &digest)));
+    read.await
+        .ok()
+        .flatten()
+        .unwrap_or_else(|| context.app.is_condemned(digest))
+}

@@ -1,0 +1,263 @@
+//! Decides how long the leader waits for a worker that it does not hear (decision 0047).
+//!
+//! A process that dies closes its connection, and is replaced at once. Any other silence may be the network's, while the worker trains on.
+
+use std::collections::BTreeSet;
+
+use super::liveness::Contact;
+use crate::cluster::{Cluster, WorkerState};
+use crate::command::Command;
+use crate::fault::{AttemptEnd, LostCause};
+use crate::id::{AttemptId, Now, WorkerId};
+use crate::leader::member_ends::judge_loss;
+use crate::leader::{Action, Leader, Loss, Time};
+use crate::placement::is_server;
+use crate::view::time_text;
+
+/// The least time to connect again. The last message may be old already when a stream breaks, if a coordinator on its way has hung.
+const RECONNECT_MS_MIN: u64 = 2_000;
+
+/// Each time counts from the last message of a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WorkerTimeouts {
+    /// The worker counts as silent, and gets no new work.
+    pub silent_ms: u64,
+    /// The worker is lost if its connection has closed before it was silent.
+    pub closed_ms: u64,
+    /// Its servers, and the members that elastic trials can do without, are given up.
+    pub replaceable_ms: u64,
+    /// The worker is lost.
+    pub lost_ms: u64,
+    /// Replaces `lost_ms` in an outage: while at least two workers, and at least half of all, are silent.
+    pub outage_ms: u64,
+}
+
+impl WorkerTimeouts {
+    pub const DEFAULT: WorkerTimeouts = WorkerTimeouts {
+        silent_ms: 5_000,
+        closed_ms: 5_000,
+        replaceable_ms: 10_000,
+        lost_ms: 120_000,
+        outage_ms: 600_000,
+    };
+
+    /// For simulated workers that send no heartbeats.
+    pub const WITHOUT_HEARTBEATS: WorkerTimeouts = WorkerTimeouts {
+        silent_ms: u64::MAX,
+        ..WorkerTimeouts::DEFAULT
+    };
+
+    /// An operator's own timeout holds for every kind of silence. A closed connection shortens it by five seconds.
+    pub fn fixed(ms: u64) -> WorkerTimeouts {
+        WorkerTimeouts {
+            closed_ms: ms
+                .saturating_sub(5_000)
+                .max(WorkerTimeouts::DEFAULT.closed_ms),
+            replaceable_ms: ms,
+            lost_ms: ms,
+            outage_ms: ms,
+            ..WorkerTimeouts::DEFAULT
+        }
+    }
+}
+
+impl Leader {
+    /// Marks silent workers, and gives up what has waited long enough.
+    pub(in crate::leader) fn review_silence(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+    ) -> Vec<Action> {
+        let timeouts = self.config.timeouts;
+        let mut unheard = Vec::new();
+        let mut silent_count = 0;
+        for worker in cluster.workers() {
+            let contact = self
+                .contacts
+                .entry(worker.id())
+                .or_insert_with(|| Contact::absent(time.now));
+            contact.is_silent |= time.now.since(contact.last_message) >= timeouts.silent_ms;
+            silent_count += usize::from(contact.is_silent && contact.closed_after_ms.is_none());
+            if !contact.answers() {
+                unheard.push(worker);
+            }
+        }
+        if silent_count >= 2 && 2 * silent_count >= cluster.workers().count() {
+            // The workers of an outage return seconds apart.
+            self.outage_end = Now(time.now.0.saturating_add(self.config.start_grace_ms));
+        }
+        self.is_outage = time.now < self.outage_end;
+        unheard
+            .into_iter()
+            .filter_map(|worker| self.review_worker(time, cluster, worker))
+            .collect()
+    }
+
+    fn review_worker(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: &WorkerState,
+    ) -> Option<Action> {
+        let id = worker.id();
+        let contact = self.contact(id).filter(|_| !self.is_changing(id))?;
+        let silent_ms = time.now.since(contact.last_message);
+        let (limit_ms, loss) = self.limit_of(contact);
+        let loss = if silent_ms >= limit_ms {
+            loss
+        } else if silent_ms >= self.config.timeouts.replaceable_ms
+            && contact.closed_after_ms.is_none()
+        {
+            let (replaceable, others): (Vec<_>, Vec<_>) = worker
+                .attempts()
+                .map(|(_, member)| member)
+                .partition(|member| self.is_replaceable(time, cluster, *member));
+            if replaceable.is_empty() {
+                return None;
+            }
+            if !others.is_empty() {
+                return Some(self.give_up_members(time, cluster, id, replaceable));
+            }
+            Loss::Silent {
+                ms: self.config.timeouts.replaceable_ms,
+            }
+        } else {
+            return None;
+        };
+        if !contact.is_replaced {
+            self.record_loss(time, worker, loss);
+            self.record_stranded(time, cluster, worker);
+        }
+        Some(self.remove(time, cluster, id))
+    }
+
+    /// After how much silence a worker is lost, and why.
+    fn limit_of(&self, contact: &Contact) -> (u64, Loss) {
+        let timeouts = self.config.timeouts;
+        if contact.is_given_up {
+            return (0, Loss::GivenUp);
+        }
+        if let Some(closed_after_ms) = contact.closed_after_ms {
+            let least_ms = timeouts.lost_ms.min(closed_after_ms + RECONNECT_MS_MIN);
+            return (timeouts.closed_ms.max(least_ms), Loss::Disconnected);
+        }
+        let ms = if contact.is_replaced {
+            timeouts.replaceable_ms
+        } else if self.is_outage {
+            timeouts.outage_ms
+        } else {
+            timeouts.lost_ms
+        };
+        (
+            ms,
+            if contact.info.is_some() {
+                Loss::Silent { ms }
+            } else {
+                Loss::NeverConnected
+            },
+        )
+    }
+
+    /// Whether a member on a silent worker is a server, or belongs to an elastic trial that has enough other members.
+    fn is_replaceable(&self, time: Time, cluster: &Cluster, member: AttemptId) -> bool {
+        let Some(spec) = cluster.sweep(member.trial.sweep).map(|sweep| &sweep.spec) else {
+            return false;
+        };
+        // A program in place cannot start again while a member may still run.
+        if spec.runs_in_place() {
+            return false;
+        }
+        let members_min = spec.resources.min_workers();
+        let has_enough_others = || {
+            let members = cluster.fleet().members(member);
+            let steady = members
+                .iter()
+                .filter(|(_, slot)| self.is_steady(time, slot.worker));
+            steady.count() >= usize::from(members_min)
+        };
+        is_server(spec) || (members_min < spec.resources.workers && has_enough_others())
+    }
+
+    /// Whether a worker answers, and has not just come back from a silence.
+    fn is_steady(&self, time: Time, worker: WorkerId) -> bool {
+        let is_long_ago = |returned| time.now.since(returned) >= self.config.start_grace_ms;
+        self.contact(worker)
+            .is_some_and(|contact| contact.answers() && contact.returned.is_none_or(is_long_ago))
+    }
+
+    /// The excuse for an attempt on several workers that fails while one of them is silent, or has just been. A program's own connections
+    /// may time out sooner than the leader gives up.
+    pub(super) fn silence_in_group(
+        &self,
+        time: Time,
+        cluster: &Cluster,
+        id: AttemptId,
+    ) -> Option<String> {
+        let members = cluster.fleet().members(id);
+        let workers: BTreeSet<WorkerId> = members.iter().map(|(_, slot)| slot.worker).collect();
+        let was_silent = |worker: &&WorkerId| {
+            self.contact(**worker).is_some_and(|contact| {
+                contact.is_silent || (contact.connected && !self.is_steady(time, **worker))
+            })
+        };
+        let silent = workers
+            .iter()
+            .find(was_silent)
+            .filter(|_| workers.len() > 1)?;
+        Some(format!(
+            "its worker {} was silent",
+            cluster.worker(*silent)?.info.name
+        ))
+    }
+
+    fn give_up_members(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        members: Vec<AttemptId>,
+    ) -> Action {
+        let at = time.wall;
+        let mut commands = self.excuse_peers_of(cluster, worker);
+        commands.extend(judge_loss(
+            cluster,
+            worker,
+            &members,
+            &AttemptEnd::Lost(LostCause::WorkerGone),
+            at,
+        ));
+        commands.push(Command::LoseMembers {
+            worker,
+            members,
+            at,
+        });
+        self.change_worker(worker, commands)
+    }
+
+    /// Ends the wait for a worker, if it is silent.
+    pub(in crate::leader) fn give_up(&mut self, worker: WorkerId) {
+        if let Some(contact) = self.contacts.get_mut(&worker) {
+            contact.is_given_up = contact.is_silent;
+        }
+    }
+
+    /// If the leader waits for a silent worker: how long, and how to end the wait.
+    pub fn why_silent(&self, cluster: &Cluster, worker: WorkerId) -> Option<String> {
+        let contact = self.contact(worker).filter(|contact| contact.is_silent)?;
+        let name = &cluster.worker(worker)?.info.name;
+        let seconds = self.limit_of(contact).0 / 1_000;
+        let since = contact
+            .last_heard
+            .map(|at| format!(" since {} UTC", &time_text(at)[11..19]))
+            .unwrap_or_default();
+        let others = if self.is_outage {
+            ", like at least half of the fleet"
+        } else {
+            ""
+        };
+        Some(format!(
+            "{name} has been silent{since}{others}. Its trials may still run, and are given up after {seconds} s of silence; \
+             to stop waiting: bonfire fleet drain {name}"
+        ))
+    }
+}

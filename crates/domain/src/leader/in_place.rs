@@ -1,0 +1,161 @@
+//! Tells the log what is known about interrupted trials in place. `cluster/in_place.rs` decides from that whether they may start again.
+//!
+//! Older coordinators stop at these commands, so the leader proposes them only where they can change the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Action, Leader, Pending, Time};
+use crate::cluster::{Cluster, StopRequest, Sweep, SweepState, WorkerState};
+use crate::command::Command;
+use crate::fault::{AttemptEnd, Blame};
+use crate::id::{AttemptId, SweepId, WorkerId};
+use crate::order::WorkerStatus;
+
+impl Leader {
+    /// The command that must come before the removal of a worker with trials in place.
+    pub(super) fn guard_loss(&mut self, cluster: &Cluster, worker: WorkerId) -> Option<Command> {
+        let started = cluster
+            .worker(worker)
+            .into_iter()
+            .flat_map(WorkerState::attempts)
+            .map(|(_, id)| id.trial);
+        let starts = self.pending.values().flat_map(|pending| &pending.starts);
+        let proposed = starts
+            .filter(|(_, place)| place.worker == worker)
+            .map(|(trial, _)| *trial);
+        let sweeps: BTreeSet<SweepId> = started
+            .chain(proposed)
+            .map(|trial| trial.sweep)
+            .filter(|id| cluster.sweep(*id).is_some_and(Sweep::restarts_in_place))
+            .collect();
+        if sweeps.is_empty() {
+            return None;
+        }
+        self.unconfirmed.entry(worker).or_default().extend(sweeps);
+        Some(Command::StrandInPlace { worker })
+    }
+
+    /// The command that must come before the reported end of a member, if its trial would otherwise start again unasked.
+    ///
+    /// - `before`: the earlier commands of the log entry.
+    pub(super) fn guard_end(
+        &self,
+        cluster: &Cluster,
+        worker: WorkerId,
+        member: AttemptId,
+        end: &AttemptEnd,
+        before: &[Command],
+    ) -> Option<Command> {
+        let sweep = cluster
+            .sweep(member.trial.sweep)
+            .filter(|sweep| sweep.restarts_in_place())?;
+        let trial = cluster.current(member)?;
+        let id = member.without_member();
+        let is_excuse = |command: &Command| matches!(command, Command::Excuse { id: other, .. } if *other == id);
+        let is_interrupted = match end {
+            AttemptEnd::Reached => false,
+            // After a pause, the sweep continues only when a user says so.
+            AttemptEnd::Yielded | AttemptEnd::Stopped => {
+                sweep.state == SweepState::Running
+                    && !trial.is_failing()
+                    && sweep.would_overwrite(trial)
+                    && matches!(trial.stop_request, None | Some(StopRequest::Yield))
+            }
+            AttemptEnd::Lost(_) => sweep.would_overwrite(trial),
+            // The failure may take the last checkpoint away. Other failures are repeated only as far as `retry.attempts` asks for that.
+            AttemptEnd::Failed { failure, .. } => {
+                failure.fault().blame == Blame::Infra || before.iter().any(is_excuse)
+            }
+        };
+        let is_unstarted = self
+            .contact(worker)
+            .is_some_and(|contact| contact.status.unstarted.contains(&member));
+        (is_interrupted && !is_unstarted).then_some(Command::InterruptInPlace { id })
+    }
+
+    /// Confirms the ends that a heartbeat proves: of attempts that a lost worker no longer has, and of all attempts of the worker's
+    /// predecessor, whose leftover processes the worker has killed.
+    pub(super) fn confirm_ends(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        sender: WorkerId,
+        status: &WorkerStatus,
+    ) -> Option<Action> {
+        // A predecessor that still answers shows that the data directory is a copy.
+        let predecessor = status
+            .replaces
+            .filter(|id| self.contact(*id).is_none_or(|contact| !contact.answers()));
+        let mut commands = Vec::new();
+        for worker in predecessor.into_iter().chain([sender]) {
+            let Some(sweeps) = self
+                .unconfirmed
+                .get(&worker)
+                .filter(|_| !self.is_changing(worker))
+            else {
+                continue;
+            };
+            let stranded: Vec<AttemptId> = sweeps
+                .iter()
+                .filter_map(|id| cluster.sweep(*id))
+                .flat_map(Sweep::stranded_in_place)
+                .filter_map(|(on, id)| (on == worker).then_some(id))
+                .collect();
+            if stranded.is_empty() {
+                self.unconfirmed.remove(&worker);
+            }
+            let has_ended = |id: &AttemptId| {
+                status
+                    .attempts
+                    .iter()
+                    .all(|member| member.without_member() != *id)
+            };
+            let at = time.wall;
+            commands.extend(
+                stranded
+                    .into_iter()
+                    .filter(has_ended)
+                    .map(|id| Command::ConfirmEnd { id, worker, at }),
+            );
+        }
+        (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
+    }
+
+    /// See [`Input::WorkerEnded`](super::Input::WorkerEnded).
+    pub(super) fn confirm_all_ends(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+    ) -> Option<Action> {
+        let sweeps = self
+            .unconfirmed
+            .get(&worker)?
+            .iter()
+            .filter_map(|id| cluster.sweep(*id));
+        let stranded = sweeps.flat_map(Sweep::stranded_in_place).map(|(_, id)| id);
+        // The worker's removal may be proposed, but not applied yet.
+        let running = cluster
+            .worker(worker)
+            .into_iter()
+            .flat_map(WorkerState::attempts)
+            .map(|(_, id)| id.without_member());
+        let commands = stranded
+            .chain(running)
+            .map(|id| Command::ConfirmEnd {
+                id,
+                worker,
+                at: time.wall,
+            })
+            .collect();
+        Some(self.propose(commands, Pending::default()))
+    }
+}
+
+pub(super) fn unconfirmed_sweeps(cluster: &Cluster) -> BTreeMap<WorkerId, BTreeSet<SweepId>> {
+    let mut sweeps = BTreeMap::<WorkerId, BTreeSet<SweepId>>::new();
+    for (worker, id) in cluster.sweeps().flat_map(Sweep::stranded_in_place) {
+        sweeps.entry(worker).or_default().insert(id.trial.sweep);
+    }
+    sweeps
+}

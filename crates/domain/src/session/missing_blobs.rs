@@ -1,0 +1,221 @@
+//! What a worker does if the coordinator lacks blobs of a reported checkpoint.
+//!
+//! An upload skips a blob that is stored already, and the blob's last reference may go before the new checkpoint is applied. The worker
+//! then sends the blob again. It reports nothing anew, because the outbox repeats the checkpoint's event until the acknowledgement.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Session, SessionAction, ended};
+use crate::checkpoint::Checkpoint;
+use crate::checkpoint_uploads::{NOT_KEPT, lost_checkpoint};
+use crate::fault::{AttemptEnd, Failure, failed};
+use crate::id::{AttemptId, Digest};
+use crate::order::WorkerEvent;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct MissingBlobs {
+    /// The attempts whose blobs are being sent again. The coordinator repeats its order meanwhile.
+    uploading: BTreeSet<AttemptId>,
+    /// Of each attempt whose end is not acknowledged.
+    newest: BTreeMap<AttemptId, NewestCheckpoint>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct NewestCheckpoint {
+    step: u64,
+    is_lost: bool,
+}
+
+impl MissingBlobs {
+    /// Must see each new event. Turns the end of an attempt into a failure if the attempt's newest checkpoint is lost.
+    pub(super) fn note_event(&mut self, event: &mut WorkerEvent) {
+        match event {
+            WorkerEvent::Checkpointed { id, checkpoint } => {
+                let newest = self.newest.entry(*id).or_default();
+                // An older checkpoint is reported again when its value comes late.
+                if checkpoint.step >= newest.step {
+                    *newest = NewestCheckpoint {
+                        step: checkpoint.step,
+                        is_lost: false,
+                    };
+                }
+            }
+            WorkerEvent::Ended { id, end }
+                if end.needs_checkpoint()
+                    && self.newest.get(id).is_some_and(|newest| newest.is_lost) =>
+            {
+                *end = end_without_checkpoint();
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn forget(&mut self, id: AttemptId) {
+        self.newest.remove(&id);
+    }
+}
+
+impl Session {
+    /// Uploaded checkpoints that are not acknowledged yet.
+    pub fn unacknowledged_checkpoints(&self) -> impl Iterator<Item = (AttemptId, &Checkpoint)> {
+        self.outbox.others().filter_map(|event| match event {
+            WorkerEvent::Checkpointed { id, checkpoint } => Some((*id, checkpoint.as_ref())),
+            _ => None,
+        })
+    }
+
+    /// Sends blobs again from the oldest waiting checkpoint that has them all. Without such a checkpoint, the order is outdated.
+    pub(super) fn upload_again(
+        &mut self,
+        id: AttemptId,
+        chunks: Vec<Digest>,
+    ) -> Option<SessionAction> {
+        if self.missing_blobs.uploading.contains(&id) {
+            return None;
+        }
+        let has_all = |checkpoint: &Checkpoint| {
+            let digests: BTreeSet<Digest> = checkpoint.blobs().map(|blob| blob.digest).collect();
+            chunks.iter().all(|chunk| digests.contains(chunk))
+        };
+        let (_, checkpoint) = self
+            .unacknowledged_checkpoints()
+            .find(|(attempt, checkpoint)| *attempt == id && has_all(checkpoint))?;
+        let action = SessionAction::UploadAgain {
+            id,
+            step: checkpoint.step,
+            manifest: checkpoint.manifest.map(|blob| blob.digest),
+            chunks,
+        };
+        self.missing_blobs.uploading.insert(id);
+        Some(action)
+    }
+
+    /// Replaces the event of a lost checkpoint by a warning, because later events would wait for ever. The attempt fails only if it ends
+    /// without a newer checkpoint.
+    pub(super) fn uploaded_again(&mut self, id: AttemptId, lost_step: Option<u64>) {
+        self.missing_blobs.uploading.remove(&id);
+        let has_ended_well = self.outbox.others().any(|event| {
+            matches!(event, WorkerEvent::Ended { id: other, end } if *other == id && end.needs_checkpoint())
+        });
+        let Some(newest) = self.missing_blobs.newest.get_mut(&id) else {
+            return;
+        };
+        self.outbox.change_others(|event| {
+            let WorkerEvent::Checkpointed {
+                id: other,
+                checkpoint,
+            } = event
+            else {
+                return;
+            };
+            if *other != id || Some(checkpoint.step) != lost_step {
+                return;
+            }
+            newest.is_lost |= checkpoint.step == newest.step;
+            // The end may be on its way already, so the failure must come before it.
+            *event = if newest.is_lost && has_ended_well {
+                ended(id, end_without_checkpoint())
+            } else {
+                WorkerEvent::Warned {
+                    id,
+                    topic: NOT_KEPT.to_owned(),
+                    text: lost_checkpoint(
+                        checkpoint.epoch,
+                        "neither the fleet nor the worker has all its files",
+                    ),
+                }
+            };
+        });
+    }
+}
+
+fn end_without_checkpoint() -> AttemptEnd {
+    failed(Failure::Io, "its checkpoint is lost")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dataset::BlobRef;
+    use crate::id::{Attempt, Now, SweepId, TrialId, WallMs, WorkerId};
+    use crate::session::SessionConfig;
+
+    const ID: AttemptId = AttemptId {
+        trial: TrialId {
+            sweep: SweepId(0),
+            number: 0,
+        },
+        attempt: Attempt(1),
+    };
+
+    /// A session that has reported checkpoints at these steps, all with the same blob.
+    fn with_checkpoints(steps: &[u64]) -> Session {
+        let mut session = Session::new(SessionConfig::new(WorkerId(1), 1));
+        for &step in steps {
+            let checkpoint = Box::new(Checkpoint {
+                step,
+                epoch: step,
+                attempt: ID.attempt,
+                manifest: None,
+                chunks: vec![BlobRef {
+                    digest: Digest::of(b"weights"),
+                    bytes: 7,
+                }],
+                value: None,
+                written: WallMs(0),
+            });
+            session.report(Now(0), WorkerEvent::Checkpointed { id: ID, checkpoint });
+        }
+        session
+    }
+
+    /// Checks the end that the coordinator gets first, whether the attempt ends before the loss or after it.
+    #[track_caller]
+    fn check(steps: &[u64], lost_step: u64, expected: &AttemptEnd) {
+        for ends_before in [true, false] {
+            let mut session = with_checkpoints(steps);
+            if ends_before {
+                session.report(Now(0), ended(ID, AttemptEnd::Reached));
+            }
+            session.uploaded_again(ID, Some(lost_step));
+            if !ends_before {
+                assert_eq!(
+                    session.status().attempts,
+                    [],
+                    "a running attempt has no end"
+                );
+                session.report(Now(0), ended(ID, AttemptEnd::Reached));
+            }
+            let first_end = session
+                .outbox
+                .others()
+                .find(|event| matches!(event, WorkerEvent::Ended { .. }));
+            assert_eq!(first_end, Some(&ended(ID, expected.clone())));
+            assert!(
+                session
+                    .unacknowledged_checkpoints()
+                    .all(|(_, one)| one.step != lost_step)
+            );
+        }
+    }
+
+    #[test]
+    fn an_attempt_fails_only_if_its_newest_checkpoint_is_lost() {
+        check(&[1], 1, &end_without_checkpoint());
+        check(&[1, 2, 1], 2, &end_without_checkpoint());
+        check(&[1, 2], 1, &AttemptEnd::Reached);
+        check(&[1, 2, 1], 1, &AttemptEnd::Reached);
+    }
+
+    #[test]
+    fn repeated_and_outdated_orders_start_no_upload() {
+        let mut session = with_checkpoints(&[1, 2]);
+        let weights = || vec![Digest::of(b"weights")];
+        assert_eq!(session.upload_again(ID, vec![Digest::of(b"other")]), None);
+        assert!(session.upload_again(ID, weights()).is_some());
+        assert_eq!(session.upload_again(ID, weights()), None);
+        session.uploaded_again(ID, None);
+        assert_eq!(session.next_sequence(), 3, "nothing is reported anew");
+        assert!(session.upload_again(ID, weights()).is_some());
+    }
+}
