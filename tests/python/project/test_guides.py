@@ -222,8 +222,9 @@ def test_a_fleet_for_a_team_is_backed_up_and_restarted(reader, tmp_path):
     coordinator = reader.servers["first"]
     reader.follow(until="--listen")
     assert (stop(reader.servers["first"]), stop(coordinator)) == (0, 0)
-    reader.follow(until="bonfire worker")
+    reader.follow(until="fleet close")
     wait_until(both_are_ready)
+    reader.follow(until="bonfire worker")
     assert stop(reader.servers["second"]) == 0
     reader.follow()
 
