@@ -39,7 +39,7 @@ class Coordinator(Fleet):
 def coordinator(folder: Path) -> Iterator[Coordinator]:
     fleet = Coordinator(folder / "coordinator")
     try:
-        fleet.start_coordinator()
+        fleet.start_coordinator("--worker-timeout=10s")  # so that a frozen worker is soon lost
         yield fleet
     finally:
         kill(fleet.processes["coordinator"])

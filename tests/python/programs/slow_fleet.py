@@ -39,7 +39,7 @@ class SlowFleet(Fleet):
     def __init__(self, folder):
         super().__init__(folder / "data")
         self.relays = []
-        self.start_coordinator()
+        self.start_coordinator("--worker-timeout=10s")  # so that a frozen worker is soon lost
 
     def log_of(self, name):
         return self.folder / "log"

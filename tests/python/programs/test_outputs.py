@@ -157,6 +157,8 @@ def test_a_training_that_has_finished_on_a_silent_worker_is_stored_and_changes_n
     ready.processes["w1"].send_signal(signal.SIGSTOP)
     (ready.folder / "frozen").touch()
     ready.worker("w2")
+    ready.until(lambda: "w1 has been silent" in ready.run("fleet", "list"))
+    ready.run("fleet", "drain", "w1")
     ready.until(lambda: ready.trial()["state"] == "completed")
     ready.processes["w1"].send_signal(signal.SIGCONT)
     ready.until(ready.names)

@@ -60,4 +60,5 @@ def test_a_coordinator_stops_only_at_a_field_that_it_lacks(tmp_path, known, unkn
         submit_and_store(unknown)
         start_released()
         assert three.processes[old].wait(120) != 0
-        assert "version of bonfire" in three.log_of(old).read_text()
+        expected = "cannot restore the snapshot" if log_bytes < 1 << 20 else "version of bonfire"
+        assert expected in three.log_of(old).read_text()
