@@ -251,7 +251,8 @@ stop = 'echo $BONFIRE_JOB >> {folder}/stopped'
 
     def start(name, port=0):
         place = ["--data", folder / name, "--port", str(port), "--config", folder / "pool.toml"]
-        fleet.spawn(name, "coordinator", *place, environment=fleet.credentials)
+        # A copy looks at the job only when the worker, which never connects to the copy, counts as lost.
+        fleet.spawn(name, "coordinator", *place, "--worker-timeout=10s", environment=fleet.credentials)
 
     def stopped():
         return (folder / "stopped").read_text().split() if (folder / "stopped").exists() else []

@@ -148,6 +148,7 @@ def test_a_worker_stores_after_a_crash_what_it_still_has(ready):
 
 
 def test_a_training_that_has_finished_on_a_silent_worker_is_stored_and_changes_no_result(ready):
+    ready.coordinator(worker_timeout_seconds=10)
     first = """touch "$MARKS/runs"; until [ -e "$MARKS/frozen" ]; do sleep 0.1; done; echo loss 1 | tee model.pt
     python3 -c "import bonfire; bonfire.save('model.pt', epoch=1)"; rm model.pt"""
     script = f'if [ -e "$MARKS/runs" ]; then echo loss 2; else {first}; fi'
@@ -157,8 +158,6 @@ def test_a_training_that_has_finished_on_a_silent_worker_is_stored_and_changes_n
     ready.processes["w1"].send_signal(signal.SIGSTOP)
     (ready.folder / "frozen").touch()
     ready.worker("w2")
-    ready.until(lambda: "w1 has been silent" in ready.run("fleet", "list"))
-    ready.run("fleet", "drain", "w1")
     ready.until(lambda: ready.trial()["state"] == "completed")
     ready.processes["w1"].send_signal(signal.SIGCONT)
     ready.until(ready.names)
