@@ -108,7 +108,8 @@ pub fn all_reduce_member() -> anyhow::Result<()> {
     let [number, seconds, host] = &arguments[..] else {
         anyhow::bail!("usage: bonfire-reduce NUMBER SECONDS HOST");
     };
-    let (number, seconds): (usize, f64) = (number.parse()?, seconds.parse()?);
+    let number: usize = number.parse()?;
+    let seconds: f64 = seconds.parse()?;
     let listener = TcpListener::bind((host.as_str(), 0))?;
     let identity = Identity::new(false)?;
     let own = Member {
@@ -162,7 +163,8 @@ impl Timer {
         let slowest = (0..rounds).map(|i| all.iter().map(|times| times[i]).fold(0.0, f64::max));
         let slowest: Vec<f64> = slowest.collect();
 
-        let (own, size) = (self.group.rank(), self.group.size());
+        let own = self.group.rank();
+        let size = self.group.size();
         values.fill(own as f32 + 1.0);
         let tag = self.next_tag();
         self.group.all_reduce(tag, &mut values)?;

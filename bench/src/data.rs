@@ -53,11 +53,10 @@ fn write_csv(path: &Path) -> anyhow::Result<()> {
     let towns = ["bonn", "ulm", "köln", "trier"];
     for row in 0..ROWS {
         let mixed = row.wrapping_mul(2_654_435_761);
-        let (town, price) = (
-            towns[(mixed >> 30) as usize],
-            f64::from(mixed % 100_000) / 100.0,
-        );
-        let (count, day) = (mixed % 50, 1 + mixed % 28);
+        let town = towns[(mixed >> 30) as usize];
+        let price = f64::from(mixed % 100_000) / 100.0;
+        let count = mixed % 50;
+        let day = 1 + mixed % 28;
         writeln!(file, "{row},{town},{price},{count},2024-03-{day:02}")?;
     }
     Ok(file.flush()?)

@@ -73,7 +73,8 @@ pub fn programs(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         anyhow::Ok(bed.run(PROGRAM, &values)?.1)
     };
     let ideal_seconds = f64::from(LONG_TRIALS / u32::from(SLOTS));
-    let (mut rates, mut overheads) = (Vec::new(), Vec::new());
+    let mut rates = Vec::new();
+    let mut overheads = Vec::new();
     for _ in 0..settings.pairs {
         rates.push(f64::from(TRIALS) / run(TRIALS, 0)?);
         overheads.push((run(LONG_TRIALS, 1)? / ideal_seconds - 1.0) * 100.0);

@@ -52,7 +52,8 @@ pub fn heartbeats(_: &Settings) -> anyhow::Result<Vec<Row>> {
     eprintln!("  connected after {:.0} s", began.elapsed().as_secs_f64());
     // All workers have sent heartbeats then, so connecting them is not measured.
     std::thread::sleep(2 * HEARTBEAT);
-    let (used_before, began) = (cpu_seconds(bed.pid())?, Instant::now());
+    let used_before = cpu_seconds(bed.pid())?;
+    let began = Instant::now();
     std::thread::sleep(MEASURED);
     let cores = (cpu_seconds(bed.pid())? - used_before) / began.elapsed().as_secs_f64();
     let megabytes = resident_bytes(bed.pid())? / 1e6;

@@ -128,7 +128,9 @@ pub fn quantile(values: &[f64], q: f64) -> f64 {
     let at = q * last as f64;
     let below = at as usize;
     let above = (below + 1).min(last);
-    let (low, high, share) = (sorted[below], sorted[above], at - below as f64);
+    let low = sorted[below];
+    let high = sorted[above];
+    let share = at - below as f64;
     // Infinite values cannot be interpolated.
     if share == 0.0 || low == high {
         return low;

@@ -27,7 +27,8 @@ pub fn waiting_sweeps(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     for _ in 0..WAITING {
         bed.submit(ONE_NOOP)?;
     }
-    let (used_before, began) = (cpu_seconds(bed.pid())?, Instant::now());
+    let used_before = cpu_seconds(bed.pid())?;
+    let began = Instant::now();
     std::thread::sleep(MEASURED);
     let cores = (cpu_seconds(bed.pid())? - used_before) / began.elapsed().as_secs_f64();
     let sweeps: Vec<SweepRow> = bed.get("/v1/sweeps")?;

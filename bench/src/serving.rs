@@ -68,7 +68,8 @@ fn image(number: u32) -> String {
 fn train(folder: &Path) -> anyhow::Result<()> {
     let mut rows = String::new();
     for number in 0..200 {
-        let (image, label) = (image(number), number % 10);
+        let image = image(number);
+        let label = number % 10;
         writeln!(rows, r#"{{"image":{image},"label":"{label}"}}"#)?;
     }
     std::fs::write(folder.join("rows.jsonl"), rows)?;
@@ -110,7 +111,8 @@ fn serve(mut server: Command, wrk: &Path, folder: &Path) -> anyhow::Result<[f64;
     let url = format!("http://{}/v1/predict", address.trim());
     let ask = |connections| ask(wrk, folder, &url, connections);
     ask(8)?; // warm
-    let (one, many) = (ask(1)?, ask(32)?);
+    let one = ask(1)?;
+    let many = ask(32)?;
     Ok([one.0, one.1, many.0, many.1])
 }
 

@@ -84,7 +84,8 @@ pub fn step_ms(spec: &Path, slots: u16, set: &[&str]) -> anyhow::Result<f64> {
 pub fn step_ms_in_blocks(spec: &Path, slots: u16, set: &[&str], block: u64) -> anyhow::Result<f64> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
-    let (spec, slots) = (spec.to_string_lossy(), slots.to_string());
+    let spec = spec.to_string_lossy();
+    let slots = slots.to_string();
     let mut arguments = vec!["run", &spec, "--workers", "1", "--slots", &slots];
     arguments.extend(set.iter().flat_map(|set| ["--set", set]));
     arguments.extend(["-o", "json"]);

@@ -70,7 +70,8 @@ pub fn output(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output();
     let program = command.get_program().display();
     let output = output.with_context(|| format!("cannot start {program}"))?;
-    let (arguments, error) = (command.get_args(), String::from_utf8_lossy(&output.stderr));
+    let arguments = command.get_args();
+    let error = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),
         "{program} {arguments:?}: {}\n{error}",

@@ -125,7 +125,8 @@ async fn send_batches(fleet: &Fleet, order: &StartOrder) -> anyhow::Result<f64> 
 fn batch(order: &StartOrder, sequence: u64) -> ReportBatch {
     let first = (sequence - 1) * 100;
     let points = (0..POINTS as u64).map(|at| {
-        let (key, step) = (at / 100, first + at % 100);
+        let key = at / 100;
+        let step = first + at % 100;
         Point {
             key: format!("m{key}"),
             step,

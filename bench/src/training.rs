@@ -147,7 +147,9 @@ impl Model<'_> {
         threads: u16,
         pytorch: Option<&Script>,
     ) -> anyhow::Result<Vec<Row>> {
-        let (model, dropout, precision) = (self.name, self.dropout, self.precision);
+        let model = self.name;
+        let dropout = self.dropout;
+        let precision = self.precision;
         let name = format!(
             "T2 training with {engine}, {model} in {precision}, dropout {dropout}, {threads} threads"
         );

@@ -128,8 +128,11 @@ impl Link {
     /// # Errors
     /// Exit 4 if it cannot be reached, 3 if there is no such data directory, 2 for a missing or wrong token.
     pub async fn open(global: &Global, if_missing: IfMissing) -> Result<Link, Error> {
-        let (addresses, data) = (global.addresses(), global.data_dir());
-        let (fleet, local, location);
+        let addresses = global.addresses();
+        let data = global.data_dir();
+        let fleet;
+        let local;
+        let location;
         if addresses.is_empty() {
             if if_missing == IfMissing::Fail && !data.join("format").exists() {
                 let text = format!("no fleet was ever started in {}", data.display());

@@ -56,7 +56,8 @@ pub async fn deploy(global: &Global, path: &Path, new: &DeploymentSpec) -> Outco
             "a retrained model will not take over by itself, since it cannot be compared with {model}: {why}"
         ));
     }
-    let (name, flags) = (&new.name, link.flags());
+    let name = &new.name;
+    let flags = link.flags();
     print_result(&document, || {
         let servers = text::count(new.replicas.into(), "server");
         format!("{name} serves {} on {servers}", new.model)
@@ -131,8 +132,10 @@ async fn watch(
     let name = &new.name;
     let spec = document.deployment.spec.clone();
     let first = document.status.clone();
-    let (api, mut shown) = (link.api(), String::new());
-    let (mut most, mut changed) = ((0, 0), Instant::now());
+    let api = link.api();
+    let mut shown = String::new();
+    let mut most = (0, 0);
+    let mut changed = Instant::now();
     loop {
         let status = &document.status;
         if document.deployment.spec != spec {
@@ -228,7 +231,8 @@ async fn show(api: &Api, name: &str) -> Outcome {
             ],
         );
         let model = &document.deployment.spec.model;
-        let (state, retrainings) = (describe(&document), retrain::describe_all(&document));
+        let state = describe(&document);
+        let retrainings = retrain::describe_all(&document);
         format!("{name} serves {model}: {state}\n{servers}{retrainings}")
     })
 }

@@ -235,7 +235,8 @@ async fn import_run(
     run: &Value,
     counts: &mut Counts,
 ) -> Result<(), Error> {
-    let (info, data) = (&run["info"], &run["data"]);
+    let info = &run["info"];
+    let data = &run["data"];
     let new = json!({
         "experiment_id": experiment,
         "run_id": run_id(run),

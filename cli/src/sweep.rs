@@ -315,7 +315,8 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
     let link = Link::open(global, IfMissing::Fail).await?;
     let is_local = link.local().is_some();
     let row = own::find_sweep(&link.fleet, selector).await?;
-    let (sweep, deployment) = (&row.sweep, row.tags.get(DEPLOYMENT));
+    let sweep = &row.sweep;
+    let deployment = row.tags.get(DEPLOYMENT);
     let losses = match action {
         SweepAction::Pause => losses_of_pause(&link.fleet, sweep).await,
         _ => Vec::new(),

@@ -68,7 +68,8 @@ async fn metrics(global: &Global, args: &Metrics) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let mut points = documents::metrics(&link.fleet, &args.trial, &args.keys).await?;
     let header = ["metric", "step", "epoch", "value", "time"];
-    let (mut list, mut table) = (json::List::default(), LongTable::new(&header, &[1, 2, 3]));
+    let mut list = json::List::default();
+    let mut table = LongTable::new(&header, &[1, 2, 3]);
     let row = |p: MetricPoint| {
         let time = p.time.as_deref();
         vec![

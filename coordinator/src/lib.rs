@@ -102,7 +102,8 @@ pub async fn start(
     })?;
 
     let clock = Clock::start(disk.data.last_time());
-    let (health, metrics) = (Health::default(), Arc::new(Metrics::new()));
+    let health = Health::default();
+    let metrics = Arc::new(Metrics::new());
     let (message_sender, messages) = mpsc::unbounded_channel();
     let RunningLoop { app, ready, end } = RunningLoop::start(MainLoopParts {
         log,
@@ -162,7 +163,8 @@ pub async fn start(
     };
     publish_address(&disk, address);
     log_listening(&disk, address);
-    let (token, path) = (disk.tokens.fleet(), disk.data.path().to_path_buf());
+    let token = disk.tokens.fleet();
+    let path = disk.data.path().to_path_buf();
     let worker_token = disk.worker_token.clone();
     let pools = Some(services.pools());
     let handle = tokio::spawn(async move {

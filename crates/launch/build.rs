@@ -15,7 +15,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 // Cargo does not watch the folders, because Python writes its caches there. So a new file is only found after the next
                 // change of a known file, such as the line that imports the new one.
                 println!("cargo:rerun-if-changed={}", path.display());
-                let (name, text) = (path.strip_prefix("python")?, fs::read_to_string(&path)?);
+                let name = path.strip_prefix("python")?;
+                let text = fs::read_to_string(&path)?;
                 rows.push(format!("({name:?}, {text:?}),\n"));
             }
         }

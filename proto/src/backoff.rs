@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_maximum_and_depend_only_on_the_seed() {
-        let (first, max) = (Duration::from_millis(100), Duration::from_secs(1));
+        let first = Duration::from_millis(100);
+        let max = Duration::from_secs(1);
         let pauses = |seed| {
             let mut backoff = Backoff::new(Pauses::new(first, max), seed);
             (0..8).map(|_| backoff.pause()).collect::<Vec<_>>()

@@ -133,7 +133,8 @@ impl HttpClient {
     /// The content from an offset, with its length. Reports the progress as it is read.
     async fn body(&self, content: &Content, offset: u64) -> Result<(u64, Body), ClientError> {
         let (length, body) = content.body(offset).await?;
-        let (on_progress, mut position) = (Arc::clone(&self.on_progress), offset);
+        let on_progress = Arc::clone(&self.on_progress);
+        let mut position = offset;
         let count = move |frame: Frame<Bytes>| {
             position += frame.data_ref().map_or(0, |data| data.len() as u64);
             on_progress(position);

@@ -7,7 +7,9 @@ pub const HEADER: &str = "x-bonfire-attempt";
 
 /// `WORKER-SWEEP-TRIAL-ATTEMPT`, as decimal numbers.
 pub fn write(worker: WorkerId, id: AttemptId) -> HeaderValue {
-    let (sweep, trial, attempt) = (id.trial.sweep.0, id.trial.number, id.attempt.0);
+    let sweep = id.trial.sweep.0;
+    let trial = id.trial.number;
+    let attempt = id.attempt.0;
     let text = format!("{}-{sweep}-{trial}-{attempt}", worker.0);
     HeaderValue::try_from(text).expect("digits and hyphens are allowed in headers")
 }
@@ -17,7 +19,9 @@ pub fn read(value: &HeaderValue) -> Option<(WorkerId, AttemptId)> {
     let mut parts = value.to_str().ok()?.splitn(4, '-');
     let worker = WorkerId(parts.next()?.parse().ok()?);
     let mut next = || parts.next()?.parse::<u32>().ok();
-    let (sweep, number, attempt) = (SweepId(next()?), next()?, Attempt(next()?));
+    let sweep = SweepId(next()?);
+    let number = next()?;
+    let attempt = Attempt(next()?);
     let trial = TrialId { sweep, number };
     Some((worker, AttemptId { trial, attempt }))
 }

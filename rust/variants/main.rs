@@ -34,7 +34,8 @@ struct Switched {
 
 impl Batcher<Image, ImageBatch> for Switched {
     fn batch(&self, items: Vec<Image>, device: &Device) -> ImageBatch {
-        let (trial, call) = (self.trial, self.calls.fetch_add(1, Ordering::Relaxed) + 1);
+        let trial = self.trial;
+        let call = self.calls.fetch_add(1, Ordering::Relaxed) + 1;
         let is_last_worker = trial.rank() + 1 == trial.workers();
         assert!(
             !(is_on("panic") && is_last_worker && call == 3),
@@ -149,7 +150,8 @@ fn main() -> Result<(), Failure> {
         training = training.with_metric_logger(InMemoryMetricLogger::new());
     }
 
-    let (learner, started) = (Learner::new(model, optimizer, schedule), Instant::now());
+    let learner = Learner::new(model, optimizer, schedule);
+    let started = Instant::now();
     let model = if is_on("plain") {
         training.launch(learner)
     } else {

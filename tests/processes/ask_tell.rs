@@ -53,7 +53,8 @@ fn tell(fleet: &Fleet, asked: &Value, said: &[&str], code: i32) -> Value {
 pub fn post(fleet: &Fleet, path: &str, body: &str) -> (u16, Value) {
     let token = std::fs::read_to_string(fleet.data().join("token")).unwrap();
     let mut stream = TcpStream::connect(fleet.address()).unwrap();
-    let (token, length) = (token.trim(), body.len());
+    let token = token.trim();
+    let length = body.len();
     write!(
         stream,
         "POST {path} HTTP/1.1\r\nhost: test\r\nconnection: close\r\nauthorization: Bearer {token}\r\ncontent-length: {length}\r\n\r\n{body}"
@@ -278,8 +279,10 @@ fn a_program_of_ten_lines_searches() {
     let trials = document["trials"].as_array().unwrap();
     assert_eq!(trials.len(), 20);
     for trial in trials {
-        let (x, y) = (&trial["parameters"]["x"], &trial["parameters"]["y"]);
-        let (x, y) = (x.as_f64().unwrap(), y.as_f64().unwrap());
+        let x = &trial["parameters"]["x"];
+        let y = &trial["parameters"]["y"];
+        let x = x.as_f64().unwrap();
+        let y = y.as_f64().unwrap();
         let height = (1.0 - x).powi(2) + 100.0 * (y - x * x).powi(2);
         let told = trial["value"].as_f64().unwrap();
         assert!((told - height).abs() <= 1e-9 * height.max(1.0), "{trial}");

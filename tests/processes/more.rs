@@ -35,7 +35,8 @@ fn an_ended_sweep_goes_on_with_raised_limits() {
     let more = more.exits(0).json();
     assert_eq!(more["sweep"], first["sweep"]);
     assert_eq!(epochs(&more), [2; 6]);
-    let (before, after) = (&first["trials"], &more["trials"]);
+    let before = &first["trials"];
+    let after = &more["trials"];
     assert_eq!(
         before.as_array().unwrap()[..],
         after.as_array().unwrap()[..4]

@@ -106,10 +106,8 @@ fn a_pool_pauses_after_failures_and_says_why() {
     let fleet = Fleet::configured(&pool(&start), 0, 1);
     fleet.run(["sweep", "submit", &spec(&fleet)]).exits(0);
     wait_for_pool(&fleet, "the pause", |pool| pool["state"] == "paused");
-    let (list, why) = (
-        fleet.run(["fleet", "list"]).stdout,
-        fleet.run(["trial", "why", "last"]).stderr,
-    );
+    let list = fleet.run(["fleet", "list"]).stdout;
+    let why = fleet.run(["trial", "why", "last"]).stderr;
     for text in [list, why] {
         assert!(
             text.contains("bonfire fleet resume here") && text.contains("quota exceeded"),

@@ -83,11 +83,9 @@ fn tokens_have_roles() {
         "kind: sweep\nversion: 1\nname: one\nmodel: { kind: noop, x: 0.5 }\n",
     );
     let submit = ["sweep", "submit", spec.to_str().unwrap()];
-    let (user, reader, worker) = (
-        create("ann", "user"),
-        create("board", "read"),
-        create("rack", "worker"),
-    );
+    let user = create("ann", "user");
+    let reader = create("board", "read");
+    let worker = create("rack", "worker");
     call(&user, &submit).exits(0);
     call(&reader, &["sweep", "list"]).exits(0);
     let refused = call(&reader, &submit).exits(2);

@@ -79,7 +79,8 @@ fn a_killed_worker_changes_nothing() {
     drop(hold);
     let document = fleet.finished(&name, FINISHED);
     assert_eq!(document["state"], "completed", "{document}");
-    let (expected, found) = (outcome(&fleet, &alone), outcome(&fleet, &name));
+    let expected = outcome(&fleet, &alone);
+    let found = outcome(&fleet, &name);
     assert!(found.0 == expected.0, "other weights");
     assert_eq!(found.1, expected.1);
     fleet.stop();
@@ -139,7 +140,8 @@ fn a_model_trains_on_when_workers_are_killed() {
     let document = fleet.finished(&name, FINISHED);
     assert_eq!(document["state"], "completed", "{document}");
     assert_eq!(document["trials"][0]["attempts"], 1, "{document}");
-    let (expected, found) = (outcome(&fleet, &alone), outcome(&fleet, &name));
+    let expected = outcome(&fleet, &alone);
+    let found = outcome(&fleet, &name);
     assert!(found.0 == expected.0, "other weights");
     assert_eq!(found.1, expected.1);
     each_row_once(&fleet, &name);

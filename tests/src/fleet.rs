@@ -220,7 +220,8 @@ impl Fleet {
 
     /// Starts the worker with the index `at`.
     pub fn start_worker(&mut self, at: usize) {
-        let (address, slots) = (self.address(), self.slots.to_string());
+        let address = self.address();
+        let slots = self.slots.to_string();
         let token = self.data().join("token").display().to_string();
         let arguments = [
             "worker",

@@ -78,7 +78,8 @@ impl Gpu {
 
     /// Logs the result of its test.
     pub fn log(&self) {
-        let (device, problem) = (&self.device, self.support.problem.as_deref());
+        let device = &self.device;
+        let problem = self.support.problem.as_deref();
         match (&self.support.numerics, problem.unwrap_or_default()) {
             (Some(gpu), "") => tracing::info!("built-in models use {device} as {gpu}"),
             (Some(gpu), why) => tracing::warn!("built-in models use {device} as {gpu}: {why}"),

@@ -159,7 +159,8 @@ fn rows(methods: &[Method], budget: usize) -> Vec<Row> {
 }
 
 fn standard_error(values: &[f64]) -> f64 {
-    let (mean, count) = (mean(values), values.len() as f64);
+    let mean = mean(values);
+    let count = values.len() as f64;
     let squares: f64 = values.iter().map(|v| (v - mean) * (v - mean)).sum();
     (squares / (count - 1.0) / count).sqrt()
 }

@@ -121,7 +121,8 @@ mod tests {
     #[test]
     fn runs_are_kept_until_their_script_changes() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, script) = (folder.path().join("runs.json"), folder.path().join("a.py"));
+        let path = folder.path().join("runs.json");
+        let script = folder.path().join("a.py");
         std::fs::write(&script, "").unwrap();
         let best = |computed| {
             let compute = || Ok(Runs::from([("a".to_owned(), vec![[computed; 3]])]));

@@ -32,7 +32,8 @@ const REGRET_MAX: f64 = 0.01;
 /// A run fails.
 pub fn time_to_best(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let written = BenchmarkTables::write()?;
-    let (tables, (workers, trials)) = (&written.tables, LARGE);
+    let tables = &written.tables;
+    let (workers, trials) = LARGE;
     let seeds = settings.pairs.div_ceil(5);
     let search = format!("{ASHA}\n  limit: {{ trials: {trials} }}");
     let runs = run_seeds(tables, seeds, workers, |_| search.clone())?;
@@ -53,7 +54,8 @@ pub fn time_to_best(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let name = format!(
         "H4t virtual time to within 1 % of the best, {workers} workers, ASHA with auto ({we} and {they} of {all} come there)"
     );
-    let (peer, found) = ("synchronous Hyperband", compare_less(&pairs));
+    let peer = "synchronous Hyperband";
+    let found = compare_less(&pairs);
     Ok(vec![Row::compared(name, "s", peer, &found)])
 }
 

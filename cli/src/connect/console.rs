@@ -34,7 +34,8 @@ pub async fn open(
     trial: &str,
     request: &Open,
 ) -> Result<Option<DuplexStream>, Error> {
-    let (mut stream, mut decoder) = (fleet.attach(trial).await?, Decoder::default());
+    let mut stream = fleet.attach(trial).await?;
+    let mut decoder = Decoder::default();
     send(&mut stream, request).await;
     // What follows the answer is for the caller.
     while let Ok(byte) = stream.read_u8().await {
@@ -94,8 +95,10 @@ impl Console {
             .transpose()
             .map_err(failed)?;
         let mut resized = signal(SignalKind::window_change()).map_err(failed)?;
-        let (mut decoder, mut bytes, mut untaken, mut has_new_size) =
-            (Decoder::default(), vec![0; PIECE_BYTES_MAX], 0_usize, true);
+        let mut decoder = Decoder::default();
+        let mut bytes = vec![0; PIECE_BYTES_MAX];
+        let mut untaken = 0_usize;
+        let mut has_new_size = true;
         loop {
             if std::mem::take(&mut has_new_size)
                 && let Some(Terminal { rows, columns, .. }) = self.terminal()
@@ -134,7 +137,8 @@ pub fn note_unused_input(is_shell: bool) {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
     use std::os::fd::AsFd;
     use std::os::unix::fs::FileTypeExt;
-    let (input, kind) = (io::stdin(), std::fs::metadata("/proc/self/fd/0"));
+    let input = io::stdin();
+    let kind = std::fs::metadata("/proc/self/fd/0");
     let mut pipe = [PollFd::new(input.as_fd(), PollFlags::POLLIN)];
     // The writer of a pipe may be slow, so only one that has ended without data counts as empty.
     let is_empty =

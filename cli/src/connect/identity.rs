@@ -26,7 +26,8 @@ pub(super) async fn check_data_flag(global: &Global, fleet: &Fleet) -> Result<()
     if is_same_fleet(data, fleet).await? {
         return Ok(());
     }
-    let (data, addresses) = (data.display(), global.addresses().join(","));
+    let data = data.display();
+    let addresses = global.addresses().join(",");
     if global.only_reads {
         note(&format!(
             "using the fleet at {addresses}, from BONFIRE_COORDINATOR, and not the one in {data}; to use that one, unset BONFIRE_COORDINATOR"

@@ -180,7 +180,8 @@ impl LocalCoordinator {
     /// # Errors
     /// The directory cannot be read, or it or the port is in use.
     pub async fn start(config: CoordinatorConfig) -> Result<LocalCoordinator, Error> {
-        let (began, data) = (Instant::now(), &config.data);
+        let began = Instant::now();
+        let data = &config.data;
         loop {
             if let Some(coordinator) = LocalCoordinator::try_start(config.clone()).await? {
                 // Otherwise another command might open the directory after a crash, or start workers.

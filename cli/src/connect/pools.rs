@@ -43,7 +43,8 @@ impl Link {
         let coordinator = start(&data, pools, store).await?;
         let coordinator = coordinator
             .ok_or_else(|| is_running(format!("another one uses {}", data.display())))?;
-        let (address, token) = (coordinator.address(), coordinator.token().clone());
+        let address = coordinator.address();
+        let token = coordinator.token().clone();
         let local = Local(Some(coordinator));
         let fleet = client::connect(&[address], &token).await?;
         Link::new(global, fleet, local, Location::Directory(data)).await

@@ -19,7 +19,8 @@ impl Link {
         if_missing: IfMissing,
         given: Option<&str>,
     ) -> Result<Link, Error> {
-        let (addresses, data) = (global.addresses(), global.data_dir());
+        let addresses = global.addresses();
+        let data = global.data_dir();
         let is_running = |place: String| {
             let text =
                 format!("--store is for a coordinator that this command starts, but {place}");

@@ -41,7 +41,8 @@ pub async fn export(global: &Global, name: &str, file: &Path, escapes: bool) -> 
     let mut formulas = Formulas::of_file(Some(file), escapes);
     files::write_edited_rows(&dataset, folder, writer, |block| formulas.check(block))?;
     formulas.warn_unless_escaped();
-    let (rows, file) = (dataset.rows, file.display().to_string());
+    let rows = dataset.rows;
+    let file = file.display().to_string();
     print_result(&json!({ "file": file, "rows": rows }), || {
         format!("{} written to {file}", text::count(rows, "row"))
     })

@@ -34,7 +34,9 @@ pub async fn update(link: &Link, name: &str, stored: &Value) -> Outcome {
 async fn refresh(link: &Link, view: &View) -> Outcome {
     let _signals = Signals::watch()?;
     let dataset = feature::bring_up_to_date(link, view).await?;
-    let (name, version, rows) = (&view.name, dataset.version.hex(), dataset.rows);
+    let name = &view.name;
+    let version = dataset.version.hex();
+    let rows = dataset.rows;
     let views = feature::update_readers(link, name).await?;
     let document = json!({ "name": name, "version": version, "rows": rows, "views": views });
     print_result(&document, || {

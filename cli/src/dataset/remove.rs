@@ -22,7 +22,8 @@ pub async fn dataset(global: &Global, selector: &str) -> Outcome {
     let left: Vec<DatasetDocument> = documents::get(&link.fleet, documents::DATASETS).await?;
     let derived = DERIVED.map(|suffix| derived_name(selector, suffix));
     for dataset in left.iter().filter(|left| derived.contains(&left.name)) {
-        let (name, flags) = (&dataset.name, link.flags());
+        let name = &dataset.name;
+        let flags = link.flags();
         note(&format!(
             "the dataset {name} stays; to delete it: bonfire dataset delete {name}{flags}"
         ));
@@ -36,7 +37,8 @@ pub async fn view(link: &Link, name: &str) -> Outcome {
 
 /// - `noun`: `dataset` or `feature`.
 async fn delete(link: &Link, noun: &str, selector: &str) -> Result<DeletedDataset, Error> {
-    let (api, path) = (link.api(), format!("/v1/{noun}s/{}", escape(selector)));
+    let api = link.api();
+    let path = format!("/v1/{noun}s/{}", escape(selector));
     let deleted = api.call(Method::DELETE, &path).await;
     deleted.map_err(|failure| match failure.kind {
         ErrorKind::NotFound => {

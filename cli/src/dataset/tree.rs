@@ -17,7 +17,8 @@ use crate::output::errors::Outcome;
 use crate::output::print_result;
 
 pub async fn add(global: &Global, args: &AddFiles) -> Outcome {
-    let (text, here) = (args.source.to_string_lossy(), Path::new(""));
+    let text = args.source.to_string_lossy();
+    let here = Path::new("");
     if !is_url(&text) {
         // A wrong path does not create a data directory.
         Folder::new(&args.source)?;
@@ -78,7 +79,8 @@ pub async fn export(link: &Link, files: &FileTree, folder: &Path) -> Outcome {
 
 /// For two versions of which at least one has files.
 pub async fn diff(link: &Link, args: &DiffDatasets, versions: [&DatasetManifest; 2]) -> Outcome {
-    let (from, to) = (&args.before, &args.after);
+    let from = &args.before;
+    let to = &args.after;
     let [Some(before), Some(after)] = versions.map(|version| version.tree.as_ref()) else {
         let text = format!("{from} and {to} cannot be compared: one has rows, the other files");
         return Err(Error::invalid(text));

@@ -43,7 +43,8 @@ pub(super) async fn warn(api: &Api, deployment: &DeploymentSpec, trained: &Train
             predicts_numbers: columns.output.classes().is_empty(),
         }
     } else {
-        let (name, model) = (escape(&deployment.name), escape(&trained.name));
+        let name = escape(&deployment.name);
+        let model = escape(&trained.name);
         let served = match deployment.replicas {
             0 => None,
             _ => api

@@ -29,7 +29,8 @@ pub async fn run(name: &str, number: u32) -> Outcome {
         let hint = format!("to start a retraining: bonfire deployment retrain {name}");
         Error::invalid("only workers run this command").hint(hint)
     })?;
-    let (api, path) = (client.api(), api_path(name));
+    let api = client.api();
+    let path = api_path(name);
     let mut failures = 0;
     loop {
         let deployment = match api.get::<DeploymentDocument>(&path).await {

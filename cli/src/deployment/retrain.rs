@@ -136,7 +136,8 @@ async fn has_newest_data(link: &Link, retraining: &Retraining) -> Result<bool, E
 
 /// Shows the progress until a rollout has started or the retraining has ended. The leader goes on if this command ends.
 async fn follow(link: &mut Link, name: &str, number: u32) -> Result<Retraining, Error> {
-    let (mut shown, mut compared) = (String::new(), String::new());
+    let mut shown = String::new();
+    let mut compared = String::new();
     loop {
         match read(link, name).await {
             Ok(document) => {

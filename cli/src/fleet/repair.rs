@@ -24,8 +24,10 @@ pub async fn set_aside(
     is_dry_run: bool,
 ) -> Outcome {
     let mut link = Link::open(global, IfMissing::Fail).await?;
-    let (worker, gpu) = (args.worker.as_str(), args.gpu.as_deref());
-    let (target, is_drain) = (Target { worker, gpu }, admit == Admit::Drain);
+    let worker = args.worker.as_str();
+    let gpu = args.gpu.as_deref();
+    let target = Target { worker, gpu };
+    let is_drain = admit == Admit::Drain;
     let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
     if !is_drain || is_dry_run || gpu.is_some() || args.reason.is_some() {
         check_coordinator(&fleet)?;

@@ -59,7 +59,8 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
         ""
     };
     let data = data.display().to_string();
-    let (mut document, mut with_store) = (json!({ "data": data }), String::new());
+    let mut document = json!({ "data": data });
+    let mut with_store = String::new();
     if let Some((address, copied)) = restored.store {
         with_store = format!(" with the store {address} ({copied} files copied)");
         document = json!({ "data": data, "store": address, "copied": copied });

@@ -84,7 +84,8 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
     }
     // Not in `up`, where users' programs would inherit the limit.
     bonfire_store::open_files::raise_limit();
-    let (data, joined) = (config.data.clone(), config.join.clone());
+    let data = config.data.clone();
+    let joined = config.join.clone();
     let names = config.certificate_names.clone();
     let coordinator = signals
         .run_unless_stopped(LocalCoordinator::start(config))
@@ -154,12 +155,14 @@ fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String], name
 
 /// The command that starts a worker. The token is in its environment, because other users can see the arguments of a process.
 fn join_with_token(address: &str, token: &Token) -> String {
-    let (token, address) = (token.text(), text::quoted(address));
+    let token = token.text();
+    let address = text::quoted(address);
     format!("{TOKEN}={token} bonfire worker --coordinator {address}")
 }
 
 fn join_with_file(address: &str, file: &str) -> String {
-    let (address, file) = (text::quoted(address), text::quoted(file));
+    let address = text::quoted(address);
+    let file = text::quoted(file);
     format!("bonfire worker --coordinator {address} --token-file {file}")
 }
 

@@ -46,7 +46,8 @@ fn folders(path: &Path) -> Result<Vec<PathBuf>, Error> {
 
 /// Files in a folder and its subfolders, by relative path; empty if it does not exist.
 fn files(folder: &Path) -> Result<Vec<String>, Error> {
-    let (mut found, mut pending) = (Vec::new(), vec![folder.to_owned()]);
+    let mut found = Vec::new();
+    let mut pending = vec![folder.to_owned()];
     while let Some(next) = pending.pop() {
         if !next.exists() {
             continue;
@@ -78,10 +79,8 @@ fn key_values(folder: &Path) -> Result<Vec<Value>, Error> {
 /// Parses a line of a metric's file: time, value and step.
 fn point(key: &str, line: &str) -> Option<Value> {
     let mut parts = line.split(' ');
-    let (time, value) = (
-        parts.next()?.parse::<i64>().ok()?,
-        parts.next()?.parse::<f64>().ok()?,
-    );
+    let time = parts.next()?.parse::<i64>().ok()?;
+    let value = parts.next()?.parse::<f64>().ok()?;
     let step: i64 = parts.next().map_or(Some(0), |step| step.parse().ok())?;
     let value = match value {
         value if value.is_nan() => json!("NaN"),

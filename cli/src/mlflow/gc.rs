@@ -61,10 +61,8 @@ fn summary(found: &Removed, dry_run: bool) -> String {
         );
     }
     if space.bytes > 0 {
-        let (bytes, backups) = (
-            text::bytes(space.bytes),
-            text::count(space.count as u64, "backup"),
-        );
+        let bytes = text::bytes(space.bytes);
+        let backups = text::count(space.count as u64, "backup");
         summary +=
             &format!("\n{bytes} stay in the store for {backups}; bonfire gc --backups frees them");
     }

@@ -32,10 +32,8 @@ fn authorization() -> Option<String> {
     if let Some(token) = variable("MLFLOW_TRACKING_TOKEN") {
         return Some(format!("Bearer {token}"));
     }
-    let (user, password) = (
-        variable("MLFLOW_TRACKING_USERNAME")?,
-        variable("MLFLOW_TRACKING_PASSWORD")?,
-    );
+    let user = variable("MLFLOW_TRACKING_USERNAME")?;
+    let password = variable("MLFLOW_TRACKING_PASSWORD")?;
     let pair = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
     Some(format!("Basic {pair}"))
 }
@@ -140,11 +138,13 @@ impl Server {
     }
 
     pub async fn points(&self, run: &Value, metric: &str) -> Result<Vec<Value>, Error> {
-        let (run, metric) = (run_id(run), escape(metric));
+        let run = run_id(run);
+        let metric = escape(metric);
         let first = format!(
             "metrics/get-history?run_id={run}&metric_key={metric}&max_results={POINTS_PAGE_MAX}"
         );
-        let (mut all, mut path) = (Vec::new(), first.clone());
+        let mut all = Vec::new();
+        let mut path = first.clone();
         loop {
             let mut page = self.call(Method::GET, &path, Value::Null).await?;
             if let Value::Array(points) = page["metrics"].take() {
@@ -160,7 +160,8 @@ impl Server {
     }
 
     pub async fn files(&self, run: &Value) -> Result<Vec<String>, Error> {
-        let (mut files, mut folders) = (Vec::new(), vec![String::new()]);
+        let mut files = Vec::new();
+        let mut folders = vec![String::new()];
         while let Some(folder) = folders.pop() {
             let path = format!(
                 "artifacts/list?run_id={}&path={}",

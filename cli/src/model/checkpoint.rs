@@ -37,7 +37,8 @@ async fn list(global: &Global, of: &str) -> Outcome {
             Err(failure) => return Err(failure),
         }
     };
-    let (mut checkpoints, mut is_dropped) = (Vec::new(), false);
+    let mut checkpoints = Vec::new();
+    let mut is_dropped = false;
     for trial in trials {
         let trial = documents::trial(&link.fleet, &trial).await?;
         is_dropped |= trial.row.checkpoints_dropped;
@@ -119,7 +120,8 @@ async fn find(
 async fn verify(global: &Global, checkpoint: &str, best: bool) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let (found, manifest) = find(&link, checkpoint, best).await?;
-    let (name, mut bytes) = (&found.checkpoint, 0);
+    let name = &found.checkpoint;
+    let mut bytes = 0;
     for part in manifest.iter().flat_map(|m| &m.parts) {
         let read = checkpoint_data::read_part(&link, &found.trial, part, |chunk| {
             bytes += chunk.len() as u64;
@@ -143,7 +145,9 @@ async fn delete(global: &Global, checkpoint: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     bonfire_client::sweep::own::check(&link.fleet, checkpoint).await?;
     let document = documents::checkpoint(&link.fleet, checkpoint, false).await?;
-    let (name, trial, step) = (document.checkpoint, document.trial, document.step);
+    let name = document.checkpoint;
+    let trial = document.trial;
+    let step = document.step;
     let delete = DeleteCheckpoint { trial, step };
     link.fleet.delete_checkpoint(delete).await?;
     let result = json!({ "checkpoint": name, "deleted": true });

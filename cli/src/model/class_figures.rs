@@ -116,7 +116,8 @@ impl ClassCounter {
             .enumerate()
         {
             let weight = weight_of(weights, index);
-            let (label, predicted) = (*label as usize, self.rule.class(row));
+            let label = *label as usize;
+            let predicted = self.rule.class(row);
             // As in scikit-learn, a probability of 0 has a finite loss.
             self.loss_sum -= weight * row[label].clamp(f64::EPSILON, 1.0).ln();
             self.rows[label] += 1;

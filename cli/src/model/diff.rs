@@ -20,7 +20,8 @@ use crate::output::table::{self, Left, Right};
 /// There is no such checkpoint, or it has no weights or is damaged.
 pub async fn diff(global: &Global, a: &str, b: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let ((a, a_bytes), (b, b_bytes)) = (load(&link, a).await?, load(&link, b).await?);
+    let (a, a_bytes) = load(&link, a).await?;
+    let (b, b_bytes) = load(&link, b).await?;
     let rows = compare(&a_bytes, &b_bytes)
         .map_err(|e| Error::failed(format!("weights cannot be read: {e}")))?;
     let equal = rows.iter().all(|row| row.equal);
@@ -65,7 +66,8 @@ struct Row {
 }
 
 fn compare(a: &[u8], b: &[u8]) -> Result<Vec<Row>, safetensors::SafeTensorError> {
-    let (a, b) = (SafeTensors::deserialize(a)?, SafeTensors::deserialize(b)?);
+    let a = SafeTensors::deserialize(a)?;
+    let b = SafeTensors::deserialize(b)?;
     let mut names: Vec<&str> = a.names().into_iter().chain(b.names()).collect();
     names.sort_unstable();
     names.dedup();

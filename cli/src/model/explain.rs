@@ -132,7 +132,8 @@ async fn validation_rows(
     trained: &TrainedModel,
 ) -> Result<PreparedRows, Error> {
     const HINT: &str = "name a file with labelled rows";
-    let (spec, name) = (trained.spec()?, &trained.name);
+    let spec = trained.spec()?;
+    let name = &trained.name;
     if !spec.has_validation() {
         let text = format!("{name} was trained on all rows, so it has no validation rows");
         return Err(
@@ -206,7 +207,8 @@ fn measure(
 /// - `source`: where the rows are from.
 /// - `all`: their number before sampling.
 fn describe(explanation: &Explanation, source: &str, all: usize) -> String {
-    let (metric, rows) = (explanation.metric, explanation.rows);
+    let metric = explanation.metric;
+    let rows = explanation.rows;
     let of_all = match all > rows {
         true => format!(" of the {all}"),
         false => String::new(),

@@ -118,7 +118,8 @@ async fn export_checkpoint(
         notices(value_note(&document, &trial).as_slice());
     }
     if let Some(part) = checkpoint_data::files_part(&manifest) {
-        let (trial, file) = (&document.trial, &args.file);
+        let trial = &document.trial;
+        let file = &args.file;
         match args.all {
             true => checkpoint_data::export_all(link, trial, &manifest, file).await?,
             false => checkpoint_data::export(link, trial, part, file).await?,
@@ -239,10 +240,8 @@ fn earlier_description(path: &Path) -> Option<ModelDescription> {
 
 /// A note if the export takes the description away from the weights of another model, as `model.onnx` does from `model.safetensors`.
 fn replaced_note(file: &Path, description: &ModelDescription) -> Option<String> {
-    let (path, weights) = (
-        file.with_extension("json"),
-        file.with_extension("safetensors"),
-    );
+    let path = file.with_extension("json");
+    let weights = file.with_extension("safetensors");
     let earlier = earlier_description(&path).filter(|_| weights != file && weights.exists())?;
     let is_other =
         earlier.checkpoint != description.checkpoint || earlier.threshold != description.threshold;

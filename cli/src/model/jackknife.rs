@@ -55,7 +55,8 @@ impl PredictedRows {
             let terms = rows.map(|((y, p), weight)| f64::from(*weight) * of(*y, *p));
             terms.sum::<f64>() / total
         };
-        let (centre, squared) = (mean(&|y, _| y), mean(&|y, p| (y - p).powi(2)));
+        let centre = mean(&|y, _| y);
+        let squared = mean(&|y, p| (y - p).powi(2));
         let variance = mean(&|y, _| (y - centre).powi(2));
         Metrics::from([
             (Metric::Rmse.name(), squared.sqrt()),

@@ -47,7 +47,8 @@ impl Mistakes {
         for (row, (label, predicted)) in rows.labels.iter().zip(predictions).enumerate() {
             let (error, label, prediction) = match &columns.output {
                 OutputShape::Classes { names, .. } => {
-                    let (label, class) = (*label as usize, rule.class(predicted));
+                    let label = *label as usize;
+                    let class = rule.class(predicted);
                     if class == label {
                         continue;
                     }

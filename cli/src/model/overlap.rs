@@ -89,7 +89,8 @@ async fn training_rows(client: &Client, trained: &TrainedModel) -> Option<(Copie
         found.await.ok()?.training
     } else {
         let rows = trained.prepared_rows(client, Parts::TrainingAndValidation, BYTES_MAX);
-        let (rows, mut all) = (rows.await.ok()??, Vec::new());
+        let rows = rows.await.ok()??;
+        let mut all = Vec::new();
         let computed = computed_inputs(&trained.description.preprocessing);
         rows.training()
             .for_each(|batch| all.extend(fingerprints(&batch, &computed)));

@@ -150,7 +150,8 @@ impl Image {
                 json!({ "mediaType": kind, "digest": format!("sha256:{hex}"), "size": bytes.len() }),
             )
         };
-        let (mut layers, mut diff_ids) = (Vec::new(), Vec::new());
+        let mut layers = Vec::new();
+        let mut diff_ids = Vec::new();
         for files in &self.layers {
             let archive = pack(files)?;
             diff_ids.push(format!("sha256:{}", sha256(&archive)));
@@ -182,7 +183,8 @@ impl Image {
                 blob["digest"].as_str()?.replace(':', "/")
             ))
         };
-        let (name, paths) = (full_name(name), Vec::from_iter(layers.iter().map(path)));
+        let name = full_name(name);
+        let paths = Vec::from_iter(layers.iter().map(path));
         let saved = json!([{ "Config": path(&config), "RepoTags": [name], "Layers": paths }]);
         fs::write(to.join("manifest.json"), saved.to_string())?;
         let manifest = json!({
@@ -269,14 +271,13 @@ fn dynamic_loader(program: &[u8]) -> Option<String> {
         Some(digits.fold(0u64, |number, byte| number << 8 | u64::from(*byte)))
     };
     let offset = |at: usize| usize::try_from(number(at, 8)?).ok();
-    let (table, size, count) = (
-        offset(32)?,
-        number(54, 2)? as usize,
-        number(56, 2)? as usize,
-    );
+    let table = offset(32)?;
+    let size = number(54, 2)? as usize;
+    let count = number(56, 2)? as usize;
     let mut headers = (0..count).map(|header| table + header * size);
     let header = headers.find(|at| number(*at, 4) == Some(INTERPRETER))?;
-    let (from, length) = (offset(header + 8)?, offset(header + 32)?);
+    let from = offset(header + 8)?;
+    let length = offset(header + 32)?;
     let path = program.get(from..from + length)?;
     let path = std::str::from_utf8(path).ok()?;
     Some(path.trim_end_matches('\0').to_owned())
@@ -331,7 +332,8 @@ mod tests {
     fn links_to_libraries_are_found() {
         let folder = tempfile::tempdir().unwrap();
         let folder = fs::canonicalize(folder.path()).unwrap();
-        let (library, link) = (folder.join("libx-2.so.1"), folder.join("libx.so.1"));
+        let library = folder.join("libx-2.so.1");
+        let link = folder.join("libx.so.1");
         fs::write(&library, "").unwrap();
         fs::write(folder.join("liby.so"), "").unwrap();
         std::os::unix::fs::symlink("libx-2.so.1", &link).unwrap();

@@ -59,7 +59,8 @@ pub async fn register(global: &Global, args: &Register, prepare: impl super::Pre
 }
 
 async fn add_version(link: &Link, args: &Register) -> Result<AddedVersion, Error> {
-    let (trial, name) = (&args.trial, &args.name);
+    let trial = &args.trial;
+    let name = &args.name;
     bonfire_client::sweep::own::check(&link.fleet, trial).await?;
     let mut trained = TrainedModel::from_fleet(link, trial).await?;
     if let Some(spec) = &args.spec {
@@ -92,7 +93,8 @@ pub async fn store_files(
     // Only models that can be served are registered.
     trained.check_servable()?;
     trained.check_views(&client.api()).await?;
-    let (api, model) = (client.api(), json!({ "name": name }));
+    let api = client.api();
+    let model = json!({ "name": name });
     let create = mlflow_path("registered-models/create");
     // The model may already exist.
     if let Err(failure) = api.change(Method::POST, &create, &model).await
@@ -317,7 +319,8 @@ pub async fn delete(global: &Global, model: &str) -> Outcome {
         Err(invalid) if model.contains('@') => return Err(invalid),
         Err(_) => ("registered-models/delete", json!({ "name": model })),
     };
-    let (api, (name, version)) = (link.api(), model.split_once('@').unwrap_or((model, "")));
+    let api = link.api();
+    let (name, version) = model.split_once('@').unwrap_or((model, ""));
     let followers = super::in_use::followers(&api, name, version).await?;
     api.change(Method::DELETE, &mlflow_path(path), &body)
         .await?;

@@ -23,7 +23,8 @@ fn digests(archive: Option<&[u8]>) -> Result<BTreeMap<PathBuf, Digest>, Error> {
     let read = |archive| -> io::Result<_> {
         let mut found = BTreeMap::new();
         for entry in tar::Archive::new(zstd::Decoder::new(archive)?).entries()? {
-            let (mut entry, mut content) = (entry?, Vec::new());
+            let mut entry = entry?;
+            let mut content = Vec::new();
             entry.read_to_end(&mut content)?;
             found.insert(entry.path()?.into_owned(), Digest::of(&content));
         }

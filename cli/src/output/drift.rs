@@ -152,7 +152,8 @@ pub fn escape(text: &str) -> String {
 ///
 /// - `legend`: the meaning of the two colours.
 pub fn page(title: &str, legend: &str, found: &[Change]) -> String {
-    let (title, legend) = (escape(title), escape(legend));
+    let title = escape(title);
+    let legend = escape(legend);
     let mut out = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}</title>\n\
          <style>body {{ font: 15px system-ui, sans-serif; max-width: 70rem; margin: 2rem auto; padding: 0 1rem }} \

@@ -65,7 +65,8 @@ impl Formulas {
 
     /// Says how many formulas there are, if there are any.
     pub fn found(&self) -> Option<String> {
-        let (cells, column) = (text::count(self.count, "cell"), self.first_column.as_ref()?);
+        let cells = text::count(self.count, "cell");
+        let column = self.first_column.as_ref()?;
         Some(format!(
             "a spreadsheet would compute the formula in {cells}, first in the column {column}"
         ))

@@ -92,7 +92,8 @@ mod tests {
     #[test]
     fn a_list_in_pieces_has_the_same_text() {
         let written = |pieces: &[&[i32]]| {
-            let (mut text, mut list) = (String::new(), List::default());
+            let mut text = String::new();
+            let mut list = List::default();
             for piece in pieces {
                 text.push_str(&list.next(piece));
             }

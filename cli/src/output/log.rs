@@ -73,7 +73,8 @@ impl Write for Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let (level, target) = (&self.level, &self.target);
+        let level = &self.level;
+        let target = &self.target;
         let text = String::from_utf8_lossy(&self.text);
         send(&Kind::Log { level, target }, text.trim(), Passwords::Hide);
     }

@@ -350,7 +350,8 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
                 numerics, problem, ..
             } = support(alike[0]);
             let can = numerics.map_or("cannot use", |_| "use Vulkan instead of CUDA on");
-            let (name, devices) = (name(worker), alike.join(", "));
+            let name = name(worker);
+            let devices = alike.join(", ");
             let line = problem.map(|p| format!("{name}: built-in models {can} {devices}: {p}"));
             lines.extend(line.map(|line| text::visible(&line) + "\n"));
         }
@@ -427,7 +428,8 @@ mod tests {
 
     #[test]
     fn a_leaderboard_is_ranked() {
-        let (a, b) = (trial(1, json!({})), trial(2, json!({})));
+        let a = trial(1, json!({}));
+        let b = trial(2, json!({}));
         let found = leaderboard(&[&b, &a], &["valid.accuracy"]);
         let ranks: Vec<&str> = found
             .lines()

@@ -49,12 +49,10 @@ pub(super) async fn follow(front: &mut Foreground, sweep: &str, mut console: Con
 }
 
 async fn talk(link: &mut Link, sweep: &str, console: &mut Console) -> Outcome {
-    let (trial, mut request, mut code, mut has_said_why) = (
-        format!("{sweep}/0"),
-        Open::Job(console.terminal()),
-        None,
-        false,
-    );
+    let trial = format!("{sweep}/0");
+    let mut request = Open::Job(console.terminal());
+    let mut code = None;
+    let mut has_said_why = false;
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
         let document = match documents::sweep(&link.fleet, sweep).await {

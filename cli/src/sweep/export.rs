@@ -38,7 +38,8 @@ pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
     let escaped =
         |found| format!("{found}, so each begins with ' now; --keep-formulas turns that off");
     notices(formulas.found().map(escaped).as_slice());
-    let (rows, file) = (columns[0].1.len() as u64, args.file.display().to_string());
+    let rows = columns[0].1.len() as u64;
+    let file = args.file.display().to_string();
     let document = json!({ "sweep": name, "file": file, format!("{unit}s"): rows });
     print_result(&document, || {
         format!("{} of {name} written to {file}", text::count(rows, unit))

@@ -25,7 +25,8 @@ pub async fn run(global: &Global, args: &ImportanceArgs) -> Outcome {
             "based on {trials}, compared by their values after epoch {at}"
         ));
     }
-    let (parameters, pairs) = (result.importances.parameters, result.importances.pairs);
+    let parameters = result.importances.parameters;
+    let pairs = result.importances.pairs;
     match args.pairs {
         false => print_result(&parameters, || parameters_table(&parameters)),
         true => print_result(&pairs, || match pairs.is_empty() {

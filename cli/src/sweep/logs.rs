@@ -114,7 +114,8 @@ pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<Line> {
                 Err(_) => return note_rest(&tail.trial),
             };
             for line in lines {
-                let (trial, text) = (tail.trial.clone(), text::log_line(&line.text));
+                let trial = tail.trial.clone();
+                let text = text::log_line(&line.text);
                 if sender.send(Line { trial, text }).await.is_err() {
                     return;
                 }

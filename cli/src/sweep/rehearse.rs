@@ -170,7 +170,8 @@ fn reduce(spec: &mut Spec, scratch: &Scratch) {
 impl Stage<'_> {
     /// The first start, the one after the kill, and that of another trial.
     async fn play(&self) -> Result<(Start, Option<Start>, Option<Start>), Error> {
-        let (has_objective, began) = (!self.spec.objective.metric.is_empty(), Instant::now());
+        let has_objective = !self.spec.objective.metric.is_empty();
+        let began = Instant::now();
         let is_saved = |start: &Start| {
             start
                 .saved
@@ -223,7 +224,8 @@ impl Stage<'_> {
     }
 
     fn worker(&self, name: &str) -> Result<Worker, Error> {
-        let (path, resources) = (&self.scratch.path, &self.spec.resources);
+        let path = &self.scratch.path;
+        let resources = &self.spec.resources;
         let address = self
             .link
             .local()
@@ -268,12 +270,11 @@ impl Stage<'_> {
         killed: Option<&Start>,
         is_enough: impl Fn(&Start) -> bool,
     ) -> Result<Start, Error> {
-        let (fleet, name, began) = (
-            &self.link.fleet,
-            format!("{}/{number}", self.sweep),
-            Instant::now(),
-        );
-        let (mut start, earlier) = (Start::default(), killed.map_or(0, |first| first.attempts));
+        let fleet = &self.link.fleet;
+        let name = format!("{}/{number}", self.sweep);
+        let began = Instant::now();
+        let mut start = Start::default();
+        let earlier = killed.map_or(0, |first| first.attempts);
         let notes = || fs::read_to_string(self.scratch.path.join("notes")).unwrap_or_default();
         let old_notes = notes().lines().count();
         while start.end.is_none() && !is_enough(&start) {

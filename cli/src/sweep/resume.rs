@@ -101,7 +101,8 @@ async fn change(
         let edited = edit::send(link, name, &settings).await?;
         (edited.changes, edited.warnings)
     } else {
-        let (sweep, action) = (name.to_owned(), SweepAction::Extend { limits });
+        let sweep = name.to_owned();
+        let action = SweepAction::Extend { limits };
         let action = Action::Sweep(ControlSweep { sweep, action });
         let changed = edit::send_with(link, name, Change { settings, action }).await?;
         note(&format!("{name} has the new limits"));
@@ -206,7 +207,8 @@ async fn compare(
                 let views = feature::definitions(&front.link.api(), &old.join).await?;
                 let entities = Vec::from_iter(views.iter().map(|v| feature::drop_entry(&v.entity)));
                 let is_other = |name: &&String| !entities.contains(name);
-                let (old_names, new_names) = (old.drop.iter(), new.drop.iter());
+                let old_names = old.drop.iter();
+                let new_names = new.drop.iter();
                 if old_names.filter(is_other).eq(new_names.filter(is_other)) {
                     new.drop.clone_from(&old.drop);
                 }

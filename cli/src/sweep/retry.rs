@@ -29,7 +29,8 @@ pub async fn retry(global: &Global, args: &RetrySweep) -> Outcome {
     Foreground::with(global, IfMissing::Fail, args.local, async |front| {
         let row = own::find_sweep(&front.link.fleet, &args.sweep).await?;
         let failed = row.count(TrialState::Failed);
-        let (name, flags) = (row.sweep, front.link.flags().to_owned());
+        let name = row.sweep;
+        let flags = front.link.flags().to_owned();
         if failed == 0 {
             return Err(Error::failed(format!("no trial of {name} has failed")));
         }

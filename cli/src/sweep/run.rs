@@ -143,10 +143,8 @@ async fn submit_to_workers(front: &mut Foreground, file: &SpecFile) -> Result<St
 }
 
 async fn start(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Error> {
-    let (name, external) = (
-        submit_to_workers(front, file).await?,
-        file.spec.is_external(),
-    );
+    let name = submit_to_workers(front, file).await?;
+    let external = file.spec.is_external();
     let limit = file
         .spec
         .search
@@ -227,7 +225,8 @@ fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> S
 ///
 /// - `resume`: the command that resumes the sweep.
 pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
-    let (document, name) = (&ending.document, &ending.document.sweep);
+    let document = &ending.document;
+    let name = &ending.document.sweep;
     let flags = front.link.flags();
     let is_paused = document.state == "paused" || ending.why == EndReason::Paused;
     // Resuming the sweep would leave such a trial paused.
@@ -380,7 +379,8 @@ async fn has_remaining_trials(front: &Foreground, document: &SweepDocument) -> b
     // A grid search may have tried all points.
     let has_points = |next: SuggestionsDocument| !next.suggestions.is_empty();
     let next_path = documents::next_path(&document.sweep, 1);
-    let (link, fleet) = (&front.link, &front.link.fleet);
+    let link = &front.link;
+    let fleet = &front.link.fleet;
     was_running
         || documents::find_sweep(&link.fleet, &document.sweep)
             .await

@@ -178,7 +178,8 @@ mod tests {
     ) -> Result<SimDocument, Error> {
         let spec_path = dir.join("known.yaml");
         std::fs::write(&spec_path, spec).unwrap();
-        let (spec, table) = (spec_path.to_str().unwrap(), table.to_str().unwrap());
+        let spec = spec_path.to_str().unwrap();
+        let table = table.to_str().unwrap();
         let words = ["bonfire", "sim", spec, "--table", table, "--quiet"];
         let cli = Cli::try_parse_from(words.iter().chain(flags)).unwrap();
         let Command::Sim(args) = &cli.command else {
@@ -195,7 +196,8 @@ mod tests {
         assert_eq!(best.value, 0.0);
         let expected = serde_json::json!({ "alpha": 1, "depth": 2, "kind": "tanh" });
         let same = |name: &str| {
-            let (found, expected) = (&best.parameters[name], &expected[name]);
+            let found = &best.parameters[name];
+            let expected = &expected[name];
             found == expected || found.as_f64() == expected.as_f64()
         };
         assert!(["alpha", "depth", "kind"].into_iter().all(same), "{best:?}");

@@ -113,7 +113,8 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
             ));
         }
     };
-    let (row, artifacts) = (&document.row, &document.artifacts);
+    let row = &document.row;
+    let artifacts = &document.artifacts;
     let name = args.name.trim_start_matches("./").trim_end_matches('/');
     let last = name.rsplit('/').next().unwrap_or(name);
     let to = args.file.clone().unwrap_or_else(|| last.into());

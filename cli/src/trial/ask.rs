@@ -102,6 +102,7 @@ pub async fn tell(global: &Global, args: &Tell) -> Outcome {
         (Some(_), false) => "; stop training",
         (None, _) => "",
     };
-    let (trial, state) = (&document.trial, &document.state);
+    let trial = &document.trial;
+    let state = &document.state;
     print_result(&document, || format!("{trial} is {state}{next}{remark}"))
 }

@@ -21,10 +21,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Returns the exit code of the command.
 pub async fn exec(global: &Global, args: &Exec) -> Outcome {
-    let (mut console, link) = (
-        Console::new(args.console)?,
-        Link::open(global, IfMissing::Fail).await?,
-    );
+    let mut console = Console::new(args.console)?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     if !args.console.has_input() {
         console::note_unused_input(false);
     }
@@ -47,7 +45,8 @@ pub async fn exec(global: &Global, args: &Exec) -> Outcome {
 
 /// Runs until a signal, or until the trial has ended.
 pub async fn forward(global: &Global, args: &Forward) -> Outcome {
-    let ((local, port), mut link) = (args.ports, Link::open(global, IfMissing::Fail).await?);
+    let (local, port) = args.ports;
+    let mut link = Link::open(global, IfMissing::Fail).await?;
     // `last` may mean another sweep later.
     let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;
     link.fleet.attach(&trial).await?;
@@ -59,7 +58,8 @@ pub async fn forward(global: &Global, args: &Forward) -> Outcome {
             "choose another local port, or a free one with 0:{port}"
         ))
     })?;
-    let (mut signals, mut check) = (Signals::watch()?, tokio::time::interval(CHECK_INTERVAL));
+    let mut signals = Signals::watch()?;
+    let mut check = tokio::time::interval(CHECK_INTERVAL);
     print_result(
         &json!({ "trial": trial, "port": port, "address": address }),
         || format!("port {port} of {trial} is at http://{address}"),
@@ -68,7 +68,9 @@ pub async fn forward(global: &Global, args: &Forward) -> Outcome {
         tokio::select! {
             () = signals.next() => return Ok(Exit::Done),
             Ok((client, _)) = listener.accept() => {
-                let (fleet, trial, _) = (link.fleet.clone(), trial.clone(), client.set_nodelay(true));
+                let fleet = link.fleet.clone();
+                let trial = trial.clone();
+                let _ = client.set_nodelay(true);
                 tokio::spawn(async move {
                     match connect(&fleet, &trial, port).await {
                         Ok(stream) => relay(client, stream).await,

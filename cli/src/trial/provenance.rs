@@ -89,10 +89,8 @@ pub(super) fn differences(first: &Provenance, second: &Provenance) -> Vec<Differ
 
 pub(super) async fn diff(global: &Global, args: &DiffTrials) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let (first, second) = (
-        find(&link, &args.first).await?,
-        find(&link, &args.second).await?,
-    );
+    let first = find(&link, &args.first).await?;
+    let second = find(&link, &args.second).await?;
     let diff = Diff {
         code: link
             .api()

@@ -57,7 +57,8 @@ pub async fn repeat(global: &Global, args: &RepeatTrial) -> Outcome {
 
 /// Says whether the results are the same. Packages are those of the worker, so they may have changed.
 fn compare(first: &Provenance, second: &Provenance, flags: &str) {
-    let (old, new) = (&first.trial, &second.trial);
+    let old = &first.trial;
+    let new = &second.trial;
     let mut all = provenance::differences(first, second);
     // The last points of the repeat may still be on their way.
     all.retain(|one| {

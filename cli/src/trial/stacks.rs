@@ -25,9 +25,11 @@ pub async fn run(global: &Global, selector: &str) -> Outcome {
 }
 
 fn describe(document: &StacksDocument) -> String {
-    let (mut all, mut missing) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut missing = String::new();
     for member in &document.members {
-        let (number, worker) = (member.member, member.worker.as_str());
+        let number = member.member;
+        let worker = member.worker.as_str();
         match member.processes.as_deref() {
             None => missing.push_str(&format!("member {number}: {worker} did not answer\n")),
             Some([]) => missing.push_str(&format!(

@@ -26,7 +26,8 @@ pub async fn export(global: &Global, args: &ExportTrial) -> Outcome {
     let TrialFormat::Tensorboard = args.format;
     let link = Link::open(global, IfMissing::Fail).await?;
     let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;
-    let (mut events, mut count) = (Vec::new(), 0);
+    let mut events = Vec::new();
+    let mut count = 0;
     record(&mut events, &version_event());
     let mut points = documents::metrics(&link.fleet, &trial, &[]).await?;
     while let Some(batch) = points.next().await? {

@@ -46,7 +46,8 @@ impl Encryption {
     /// # Errors
     /// A file cannot be read or written, or does not contain a valid certificate or key.
     pub(crate) fn open(data: &Path, config: &CoordinatorConfig) -> Result<Encryption, StartError> {
-        let (authority, names) = (Authority::open(data)?, Names::new(config));
+        let authority = Authority::open(data)?;
+        let names = Names::new(config);
         let fingerprint = authority.fingerprint();
         let custom = config.certificate.clone().map(CustomCertificate::open);
         let resolver = Arc::new(Resolver(Mutex::new(Certificates {
@@ -166,7 +167,8 @@ mod tests {
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let key = Arc::clone(&encryption.resolver.lock().fleet.key);
         let at = UnixTime::since_unix_epoch(at.duration_since(SystemTime::UNIX_EPOCH).unwrap());
-        let (verifier, name) = (verifier.build().unwrap(), ServerName::try_from(name));
+        let verifier = verifier.build().unwrap();
+        let name = ServerName::try_from(name);
         let verified = verifier.verify_server_cert(&key.cert[0], &[], &name.unwrap(), &[], at);
         verified.is_ok()
     }

@@ -286,7 +286,8 @@ pub(crate) fn open_worker_token(
     authority: Option<&str>,
     now: WallMs,
 ) -> Result<Token, TokensError> {
-    let (path, tokens) = (data.join(WORKER_TOKEN), all(data)?);
+    let path = data.join(WORKER_TOKEN);
+    let tokens = all(data)?;
     let stored = Token::read(&path).ok().filter(|stored| {
         let mut valid = tokens.iter().filter(|token| token.is_valid(now));
         valid.any(|token| token.role == Role::Worker && token.digest == digest(stored))
@@ -333,7 +334,8 @@ mod tests {
 
     #[test]
     fn a_copy_from_an_older_coordinator_does_not_remove_the_expiry() {
-        let (one, other) = (fleet(), fleet());
+        let one = fleet();
+        let other = fleet();
         create_token(one.path(), "ann", Role::Read, WallMs(5), Some(WallMs(9))).unwrap();
         let complete = all(one.path()).unwrap();
         let mut copy = complete.clone();
@@ -348,7 +350,8 @@ mod tests {
     fn the_token_for_workers_stays_until_it_is_revoked() {
         let dir = fleet();
         let open = |authority| open_worker_token(dir.path(), authority, WallMs(5)).unwrap();
-        let (first, authority) = (open(None), "ab".repeat(32));
+        let first = open(None);
+        let authority = "ab".repeat(32);
         let encrypted = open(Some(&authority));
         assert_eq!(encrypted.text(), format!("{}.{authority}", first.text()));
         let file = dir.path().join(WORKER_TOKEN);

@@ -41,10 +41,8 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
     } = request;
     let id = find_trial(context, trial).await?;
     let at = context.clock.wall();
-    let (mark, outdated) = (
-        context.restore_mark,
-        AppError::Refused(Refusal::FencedByRestore),
-    );
+    let mark = context.restore_mark;
+    let outdated = AppError::Refused(Refusal::FencedByRestore);
     let Some(own) = mark.of_client(attempt.0) else {
         return Err(outdated.into());
     };

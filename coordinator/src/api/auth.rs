@@ -310,7 +310,8 @@ pub(crate) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    let (headers, path) = (request.headers(), request.uri().path());
+    let headers = request.headers();
+    let path = request.uri().path();
     let method = request.method();
     let caller = match check(&rules, headers, method, path).await {
         Ok(caller) => caller,

@@ -53,7 +53,8 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
         }
         Action::Trial(control) => {
             let trial = find_trial(context, control.trial).await?;
-            let (number, action) = (trial.number, control.action);
+            let number = trial.number;
+            let action = control.action;
             (trial.sweep, [edit, Some(Step::Trial { number, action })])
         }
         Action::Fork(fork) => {
@@ -118,7 +119,8 @@ async fn take_all(
     taken: &mut usize,
     changed: &mut Changed,
 ) -> Result<(), CommandError> {
-    let (mut is_admitted, mut repeats) = (false, 0);
+    let mut is_admitted = false;
+    let mut repeats = 0;
     while let Some(step) = steps.get(*taken) {
         let (plan, sweep, dataset, stored) =
             plan_next(context, id, steps[*taken..].to_vec()).await?;
@@ -195,7 +197,9 @@ async fn plan_next(
     };
     let sweep = cluster.sweep(id);
     let sweep = sweep.ok_or(AppError::Refused(Refusal::NoSuchSweep))?;
-    let (name, dataset, at) = (sweep.name.clone(), sweep.dataset, context.clock.wall());
+    let name = sweep.name.clone();
+    let dataset = sweep.dataset;
+    let at = context.clock.wall();
     let spec = Arc::clone(&sweep.spec);
     let planned = spawn_blocking(move || plan(cluster, id, &steps, at)).await;
     Ok((

@@ -38,7 +38,8 @@ pub(crate) async fn set_admission(
     }
     let target = context.app.read(move |view| find(view, &text)).await??;
     let device = gpu.map(|gpu| find_gpu(&target, &gpu)).transpose()?;
-    let (worker, at) = (target.worker, context.clock.wall());
+    let worker = target.worker;
+    let at = context.clock.wall();
     let ends_wait = admit == Admit::Drain && device.is_none();
     let command = match admit {
         Admit::Open => Command::Reopen { worker, device },

@@ -230,7 +230,8 @@ pub(crate) async fn add_dataset(
         .map_err(|e| CommandError::InvalidRequest(format!("the manifest is invalid: {e}")))?;
     if let Claim::Taken(refusal) = Claim::of(context, &request.name).await? {
         // Earlier clients add the rows of a spec under the name of their file. Rows that are the newest version already change nothing.
-        let (name, version) = (request.name, manifest.version);
+        let name = request.name;
+        let version = manifest.version;
         let is_newest = context.app.read(move |view| {
             let versions = view.cluster.library().datasets().get(&name);
             versions.and_then(|versions| versions.last()) == Some(&version)

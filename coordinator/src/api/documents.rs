@@ -137,7 +137,8 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
                 Some(name) => context.app.snapshot_of(name).await?,
                 None => context.app.snapshot().await?,
             };
-            let (wall, reader) = (context.clock.wall(), (user(), submitter()));
+            let wall = context.clock.wall();
+            let reader = (user(), submitter());
             on_blocking_thread(move || {
                 let revision = cluster.applied().0;
                 create_from_state(&cluster, request, wall, &waiting_reasons, reader)

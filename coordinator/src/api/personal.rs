@@ -117,7 +117,8 @@ pub(crate) async fn check_owner(
     id: SweepId,
     what: &'static str,
 ) -> Result<(), CommandError> {
-    let (user, account) = (user(), account(context));
+    let user = user();
+    let account = account(context);
     let refusal = context.app.read_local(move |view| {
         let sweep = view.cluster.sweep(id)?;
         // A new token may have the name of an old one, and another account.

@@ -28,7 +28,8 @@ impl EventLogger {
             }
             Effect::SweepEnded { sweep } => {
                 if let Some(sweep) = cluster.sweep(*sweep) {
-                    let (state, reason) = (sweep.state.name(), sweep.reason.as_deref());
+                    let state = sweep.state.name();
+                    let reason = sweep.reason.as_deref();
                     let reason = reason.unwrap_or_default();
                     tracing::info!(sweep = sweep.name, state, reason, "a sweep ended");
                 }
@@ -38,14 +39,16 @@ impl EventLogger {
                 if let Some((sweep, trial)) = sweep.and_then(|s| Some((s, s.trial(trial.number)?)))
                 {
                     let name = format!("{}/{}", sweep.name, trial.number);
-                    let (attempt, reason) = (trial.attempt.0, trial.reason.as_deref());
+                    let attempt = trial.attempt.0;
+                    let reason = trial.reason.as_deref();
                     let reason = reason.unwrap_or_default();
                     tracing::info!(trial = name, attempt, reason, "an attempt failed");
                 }
             }
             Effect::WorkerChanged { worker } => {
                 if let Some(worker) = cluster.worker(*worker) {
-                    let (name, slots) = (&worker.info.name, worker.info.slots.len());
+                    let name = &worker.info.name;
+                    let slots = worker.info.slots.len();
                     match &worker.admission {
                         Admission::Open => tracing::info!(name, slots, "a worker accepts trials"),
                         Admission::Draining => {

@@ -81,7 +81,8 @@ struct CancelOnDrop<'a> {
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        let (key, client) = (self.key, self.client);
+        let key = self.key;
+        let client = self.client;
         // If this fails because the main loop is busy, the client gets a trial, which is given to another client after its time limit.
         let _ = self.app.try_send(Input::CancelAskTrial { key, client });
     }

@@ -51,7 +51,8 @@ pub async fn create_backup(
     step("waiting for the coordinator to answer, and to catch up with the others");
     let caught_up = catch_up(data).await;
     step("waiting for the coordinator to stop deleting files");
-    let (copy, mut backup) = (scratch.join("data"), Backup::begin(data)?);
+    let copy = scratch.join("data");
+    let mut backup = Backup::begin(data)?;
     step("waiting for the lock of the database of runs, and copying it and the log");
     let state = copy_moment(&backup, data, &copy)?;
     let references = state.references().map_err(io::Error::other)?;
@@ -65,7 +66,8 @@ pub async fn create_backup(
             Err(fault) => store_problem = Some(fault.to_string()),
         }
     }
-    let (mut gaps, tracker) = (Gaps::default(), copy.join(TRACKER));
+    let mut gaps = Gaps::default();
+    let tracker = copy.join(TRACKER);
     match caught_up {
         // Merging reads all segments.
         Ok(reports) if reports.is_empty() || !missing.segments.is_empty() => {}
@@ -132,7 +134,8 @@ async fn wait_for_blobs(
     gets_more: bool,
 ) -> io::Result<References> {
     let has_store = store_of(data).is_some();
-    let (mut fewest, mut since) = (usize::MAX, Instant::now());
+    let mut fewest = usize::MAX;
+    let mut since = Instant::now();
     loop {
         let missing = references.missing_on_disk(has_store, |area, digest| {
             let folder = if area == Area::Blobs {

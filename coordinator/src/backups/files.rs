@@ -97,7 +97,8 @@ fn names(folder: &Path) -> io::Result<BTreeSet<String>> {
 /// Links blobs if the disk supports it, since they never change. Copies them otherwise.
 fn link_blobs(from: &Path, to: &Path) -> io::Result<()> {
     for name in names(from)? {
-        let (old, new) = (from.join(&name), to.join(&name));
+        let old = from.join(&name);
+        let new = to.join(&name);
         if new.exists() {
             continue;
         }

@@ -53,8 +53,10 @@ impl Gaps {
 }
 
 fn names(state: &Replayed, files: &References) -> Result<Vec<String>, StartError> {
-    let (cluster, library) = (&state.cluster, state.cluster.library());
-    let (mut names, mut unnamed) = (Vec::new(), files.blobs.clone());
+    let cluster = &state.cluster;
+    let library = state.cluster.library();
+    let mut names = Vec::new();
+    let mut unnamed = files.blobs.clone();
     // Registered models come first, because they cannot be trained again from what is left.
     let paths = bonfire_records::file_paths(&state.db).map_err(StartError::Runs)?;
     for (digest, path) in paths {

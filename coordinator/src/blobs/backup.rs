@@ -142,7 +142,8 @@ fn hold_deletions(dir: &Path) -> io::Result<Option<File>> {
 }
 
 fn stays_locked(path: &Path) -> io::Error {
-    let (path, seconds) = (path.display(), FREEZE_TIMEOUT.as_secs());
+    let path = path.display();
+    let seconds = FREEZE_TIMEOUT.as_secs();
     let text = format!(
         "{path} is still locked after {seconds} s: end the coordinator if it hangs, or wait until another backup has ended"
     );

@@ -309,7 +309,9 @@ mod tests {
             Attempt, AttemptId, LogIndex, Slot, SlotId, SweepId, TrialId, WorkerId,
         };
 
-        let (worker, sweep, at) = (WorkerId(1), SweepId(0), WallMs(0));
+        let worker = WorkerId(1);
+        let sweep = SweepId(0);
+        let at = WallMs(0);
         let spec = b"kind: sweep\nversion: 1\nname: a\nmodel: { kind: noop }\n";
         let device = "cpu".to_owned();
         let info = WorkerInfo {
@@ -321,7 +323,9 @@ mod tests {
             version: String::new(),
             numerics: String::new(),
         };
-        let (trial, attempt, slot) = (TrialId { sweep, number: 0 }, Attempt(1), Slot(0));
+        let trial = TrialId { sweep, number: 0 };
+        let attempt = Attempt(1);
+        let slot = Slot(0);
         let mut cluster = Cluster::new();
         for command in [
             Command::Join {
@@ -370,8 +374,10 @@ mod tests {
         let blobs = LocalBlobs::open(dir.path()).unwrap();
         let blob = blobs.put(b"nobody's").unwrap();
         drop(blobs.begin(Digest::of(b"broken"), 0).unwrap());
-        let (cluster, hour) = (Cluster::new(), Duration::from_secs(3_600));
-        let (now, used) = (SystemTime::now(), References::default());
+        let cluster = Cluster::new();
+        let hour = Duration::from_secs(3_600);
+        let now = SystemTime::now();
+        let used = References::default();
         assert_eq!(orphans(&blobs, &cluster, &used, now, hour).unwrap(), vec![]);
         assert_eq!(blobs.list().unwrap().len(), 2);
         let later = now + hour * 2;

@@ -64,7 +64,8 @@ impl BlobStores {
             let used = References::read(cluster, &self.runs).await;
             used.map_err(|e| e.to_string())?
         };
-        let (blobs, files) = (self.blobs.clone(), self.runs.files().clone());
+        let blobs = self.blobs.clone();
+        let files = self.runs.files().clone();
         let result = tokio::task::spawn_blocking(move || {
             let of_fleet = used.segments.into_iter().chain(used.blobs);
             [

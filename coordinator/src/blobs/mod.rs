@@ -65,7 +65,8 @@ impl Blobs {
             let read = read.map_err(StoreFault::unavailable)?;
             return read.map_err(|e| StoreFault::new(FaultKind::Damaged, e.to_string()));
         };
-        let (mut reader, mut bytes) = (store.read_file(digest).await?, Vec::new());
+        let mut reader = store.read_file(digest).await?;
+        let mut bytes = Vec::new();
         while let Some(chunk) = reader.next().await? {
             bytes.extend_from_slice(&chunk);
         }

@@ -40,13 +40,12 @@ impl Blobs {
                 blob.digest.short()
             ))
         })?;
-        let (mut cache, mut files) = (
-            self.manifests
-                .0
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-            0,
-        );
+        let mut cache = self
+            .manifests
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let mut files = 0;
         cache.push_front((blob.digest, Arc::clone(&manifest)));
         cache.retain(|(_, manifest)| {
             files += manifest.files.len();
@@ -104,7 +103,8 @@ impl Blobs {
         let copy = copy.ok_or_else(|| {
             io::Error::other(format!("there is no blob {} in the store", digest.short()))
         })?;
-        let (mut reader, mut bytes) = (store.reader(Area::Blobs, copy, range), Vec::new());
+        let mut reader = store.reader(Area::Blobs, copy, range);
+        let mut bytes = Vec::new();
         while let Some(more) = reader.next().await.map_err(io::Error::other)? {
             bytes.extend_from_slice(&more);
         }

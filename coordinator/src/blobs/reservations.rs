@@ -74,7 +74,8 @@ mod tests {
             },
             attempt: Attempt(1),
         };
-        let (all, start) = (Reservations::default(), Instant::now());
+        let all = Reservations::default();
+        let start = Instant::now();
         let reserve = |number, seconds| {
             all.reserve(
                 id(number),

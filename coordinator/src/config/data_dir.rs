@@ -287,7 +287,8 @@ mod tests {
     #[test]
     fn the_token_file_is_complete_and_commands_do_not_change_it() {
         let dir = tempfile::tempdir().unwrap();
-        let (data, file) = (dir.path(), dir.path().join(TOKEN));
+        let data = dir.path();
+        let file = dir.path().join(TOKEN);
         let start = |authority, for_command| {
             let opened = DataDir::open(data).unwrap();
             let token = opened.open_token(authority, for_command).unwrap();

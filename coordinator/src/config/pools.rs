@@ -190,10 +190,8 @@ impl RawPool {
                 )
             }
             "command" => {
-                let (start, stop) = (
-                    words("start", self.start.take())?,
-                    words("stop", self.stop.take())?,
-                );
+                let start = words("start", self.start.take())?;
+                let stop = words("stop", self.stop.take())?;
                 ("command", Kind::Command(Commands { start, stop }))
             }
             other => {

@@ -79,7 +79,8 @@ pub(crate) async fn review(
     let replicas = replicas.clone();
     let found = app.read_local(move |view| {
         let announced = replicas.announced(&name, view.time.now.0);
-        let (time, cluster) = (view.time, view.cluster);
+        let time = view.time;
+        let cluster = view.cluster;
         Some(
             view.leader?
                 .review(time, cluster, &name, wanted.as_ref(), &announced),

@@ -57,7 +57,8 @@ pub(crate) async fn follow(app: App, stop: CancellationToken) {
         return;
     };
     let mut changes = app.changes();
-    let (mut seen, mut is_stopping) = (None, false);
+    let mut seen = None;
+    let mut is_stopping = false;
     let mut statuses = Arc::new(SweepStatuses::new());
     let sending = TaskTracker::new();
     // Each sweep has its own queue, so that a slow receiver does not delay the messages of other sweeps.
@@ -123,7 +124,8 @@ async fn deliver(http: Client, mut queue: mpsc::UnboundedReceiver<Message>) {
 
 /// The new statuses of sweeps whose spec asks for notifications, and the notifications about what has changed after `seen`.
 fn compare(view: &View<'_>, seen: Option<Revision>, previous: &SweepStatuses) -> Changes {
-    let (mut statuses, mut messages) = (Vec::new(), Vec::new());
+    let mut statuses = Vec::new();
+    let mut messages = Vec::new();
     for id in view.cluster.changed_sweeps(seen) {
         let Some(sweep) = view.cluster.sweep(id) else {
             statuses.push((id, None));

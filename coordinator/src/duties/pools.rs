@@ -211,7 +211,8 @@ impl Driver {
         if let Reply::Listed(Ok(jobs)) = &reply {
             for (job, state) in jobs {
                 if let JobState::Evicted(eviction) = state {
-                    let (job, eviction) = (job.clone(), eviction.clone());
+                    let job = job.clone();
+                    let eviction = eviction.clone();
                     // If the queue is full, this eviction does not count.
                     let input = leader::Input::JobEvicted { job, eviction };
                     let _ = self.parts.app.try_send(Input::Leader(input));
@@ -244,7 +245,8 @@ impl Driver {
                 order: Order::Stay,
             });
         }
-        let (mut changes, mut starting) = (JobChanges::default(), Vec::new());
+        let mut changes = JobChanges::default();
+        let mut starting = Vec::new();
         let own = connected
             .into_iter()
             .filter(|job| self.inherited.remove(job));
@@ -261,7 +263,8 @@ impl Driver {
                         job,
                         "this job is left alone, because it was started from another copy of the data directory: if that fleet has ended, stop the job yourself"
                     );
-                    let (last_lines, result) = (String::new(), Ok(()));
+                    let last_lines = String::new();
+                    let result = Ok(());
                     self.calls.spawn(async move {
                         (
                             pool,

@@ -47,11 +47,10 @@ pub(crate) struct Replicas {
 
 impl Replicas {
     pub(crate) fn new(since: u64) -> Replicas {
-        let (all, traffic, silences) = Default::default();
         Replicas {
-            all,
-            traffic,
-            silences,
+            all: Default::default(),
+            traffic: Default::default(),
+            silences: Default::default(),
             since,
         }
     }
@@ -156,9 +155,11 @@ mod tests {
     #[test]
     fn an_attempt_is_ready_after_its_second_report() {
         let replicas = Replicas::new(0);
-        let (sweep, number) = (SweepId(0), 0);
+        let sweep = SweepId(0);
+        let number = 0;
         for (attempt, ready) in [(1, 0), (1, 1), (2, 0), (2, 1)] {
-            let (trial, attempt) = (TrialId { sweep, number }, Attempt(attempt));
+            let trial = TrialId { sweep, number };
+            let attempt = Attempt(attempt);
             let mut report = replica("a:1", false);
             report.attempt = Some(AttemptId { trial, attempt });
             replicas.update("d", report, 0);

@@ -82,8 +82,10 @@ impl Stored {
         retraining: Retraining,
         with: Option<RetrainEffect>,
     ) -> Result<bool, RunsError> {
-        let (deployment, number) = (&self.deployment.name, retraining.number);
-        let (state, reason) = (retraining.state, retraining.reason.clone());
+        let deployment = &self.deployment.name;
+        let number = retraining.number;
+        let state = retraining.state;
+        let reason = retraining.reason.clone();
         let is_in_vain = retraining.has_ended() && !retraining.replaced;
         let all = retraining.after(&self.retrainings);
         let write = ServingWrite::Retrain {
@@ -238,7 +240,8 @@ impl Retrainer {
             && let Ok(spec) = Spec::from_canonical(spec)
             && let Some(Ok(applied)) = applied.as_deref().map(Spec::from_canonical)
         {
-            let (fleet, stage) = ((&self.app, &self.pools), Stage::Changed(Arc::new(applied)));
+            let fleet = (&self.app, &self.pools);
+            let stage = Stage::Changed(Arc::new(applied));
             if let Err(problems) = admit(fleet, spec, stage, *dataset).await? {
                 return Ok(Err(describe(&problems)));
             }

@@ -58,7 +58,8 @@ impl Clock {
 
     /// How many milliseconds this clock is behind the system clock, if the difference is not negligible. Negative if it is ahead.
     pub(crate) fn behind_ms(&self) -> Option<i64> {
-        let (system_time, wall) = (system_time().0, self.wall().0);
+        let system_time = system_time().0;
+        let wall = self.wall().0;
         let by_ms = i64::try_from(system_time).ok()? - i64::try_from(wall).ok()?;
         (by_ms.unsigned_abs() > DIFFERENCE_MS_MAX).then_some(by_ms)
     }

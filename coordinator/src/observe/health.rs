@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn a_notice_expires_and_leaves_the_coordinator_ready() {
-        let (health, before) = (Health::default(), Instant::now());
+        let health = Health::default();
+        let before = Instant::now();
         assert!(health.set_notice(Notice::Connections, "too many"));
         assert!(health.is_ready());
         assert_eq!(health.notices(before), ["too many"]);

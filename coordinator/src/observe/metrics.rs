@@ -275,7 +275,8 @@ impl Metrics {
         }
         self.failed_checks.clear();
         for (dataset, check, rows) in levels.failed_checks {
-            let (dataset, check) = (escape_label(&dataset), escape_label(&check));
+            let dataset = escape_label(&dataset);
+            let check = escape_label(&check);
             let check = DatasetCheck { dataset, check };
             let rows = i64::try_from(rows).unwrap_or(i64::MAX);
             self.failed_checks.get_or_create(&check).set(rows);

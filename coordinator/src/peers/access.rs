@@ -85,7 +85,8 @@ struct Other {
 pub(super) async fn exchange_regularly(peer_server: PeerServer, disk: Arc<Disk>) {
     let mut others: BTreeMap<String, Other> = BTreeMap::new();
     loop {
-        let (nodes, token) = (peer_server.nodes(), disk.tokens.fleet());
+        let nodes = peer_server.nodes();
+        let token = disk.tokens.fleet();
         others.retain(|known, _| nodes.others().any(|(_, address)| address == known));
         let mut exchanges = JoinSet::new();
         for address in nodes.others().map(|(_, address)| address.clone()) {

@@ -73,7 +73,8 @@ pub(crate) async fn prepare(config: &CoordinatorConfig) -> Result<(), StartError
     if data.join(TOKEN).exists() {
         return Ok(());
     }
-    let (mut authority, mut logged) = (None, String::new());
+    let mut authority = None;
+    let mut logged = String::new();
     while config.encrypts() && token.authority().is_some() && authority.is_none() {
         let mut problems = Vec::new();
         for address in &config.join {
@@ -208,7 +209,8 @@ impl Round {
         token: &Token,
         store: Option<String>,
     ) -> Result<Round, RunError> {
-        let (mut round, mut responded) = (Round::default(), BTreeMap::new());
+        let mut round = Round::default();
+        let mut responded = BTreeMap::new();
         let join: BTreeSet<String> = peer_server.join().iter().cloned().collect();
         for address in peer_server.join() {
             let status = match get_json::<PeerStatus>(address, token, "/v1/peers").await {

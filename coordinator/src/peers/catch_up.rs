@@ -68,7 +68,9 @@ async fn try_once(
     token: &Token,
     deadline: Instant,
 ) -> Result<Vec<ReportBatch>, Behind> {
-    let (mut reports, mut responding, mut target) = (Vec::new(), 1, 0);
+    let mut reports = Vec::new();
+    let mut responding = 1;
+    let mut target = 0;
     for (_, address) in nodes.others() {
         let Some(mut status) = status_of(address, token).await else {
             continue;

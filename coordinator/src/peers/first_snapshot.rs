@@ -85,7 +85,8 @@ pub(super) fn read(data: &Path, generation: u64) -> Result<Bytes, StartError> {
 
 /// Copies the state with which a generation began, and the database of runs, from another coordinator.
 async fn fetch_from(disk: &Disk, from: &str, generation: u64) -> Result<(), String> {
-    let (data, token) = (disk.data.path(), &disk.tokens.fleet());
+    let data = disk.data.path();
+    let token = &disk.tokens.fleet();
     runs_follower::copy_database(&disk.runs, from, token).await?;
     let authority: Authority = get_json(from, token, "/v1/peers/authority").await?;
     if let Some(time) = authority.time {
@@ -113,7 +114,8 @@ pub(super) async fn enter_generation(
         let fetched = fetch_from(disk, from, nodes.generation).await;
         fetched.map_err(|e| format!("{from} ({e})"))?;
     }
-    let (data, nodes) = (disk.data.path().to_path_buf(), nodes.clone());
+    let data = disk.data.path().to_path_buf();
+    let nodes = nodes.clone();
     let entered = tokio::task::spawn_blocking(move || {
         let mut state = read(&data, nodes.generation)?;
         let index = state.get_u64();
@@ -141,7 +143,8 @@ pub(super) fn replace_log(
     mut nodes: Coordinators,
 ) -> Result<Coordinators, StartError> {
     if nodes.has_next_log {
-        let (log, next) = (data.join(LOG), data.join(NEXT));
+        let log = data.join(LOG);
+        let next = data.join(NEXT);
         if next.exists() {
             if log.exists() {
                 fs::remove_dir_all(&log).map_err(|e| io_error(&log, e))?;

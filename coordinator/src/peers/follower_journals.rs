@@ -96,7 +96,8 @@ impl FollowerJournals {
 
     /// All copied reports that are not in a segment yet. Blocks on the disk.
     pub(super) fn all(&self, cluster: &Cluster) -> Result<Vec<ReportBatch>, StoreError> {
-        let (state, dir) = (self.state(), &self.0.dir);
+        let state = self.state();
+        let dir = &self.0.dir;
         if !dir.exists() {
             return Ok(Vec::new());
         }

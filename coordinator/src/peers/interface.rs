@@ -207,7 +207,8 @@ pub(super) async fn listen(
         .layer(from_fn(coordinators_only))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(peer_server.clone());
-    let (limits, port) = (&config.limits, config.listen.port());
+    let limits = &config.limits;
+    let port = config.listen.port();
     let rules = AuthRules::new(disk.tokens.clone(), limits.call(), port, None);
     let router = router.layer(from_fn_with_state(rules, guard));
     let encryption = disk.encryption.clone();

@@ -92,7 +92,8 @@ impl Node {
         let publishing = crate::blobs::store::kept::publish_regularly(self.disk.store.clone());
         let _publishing = AbortOnDropHandle::new(tokio::spawn(publishing));
         loop {
-            let (nodes, token) = (self.peer_server.nodes(), self.disk.tokens.fleet());
+            let nodes = self.peer_server.nodes();
+            let token = self.disk.tokens.fleet();
             let result = self.run_role(&nodes, &token, shutdown).await;
             self.peer_server.set_app(None);
             match result {
@@ -166,7 +167,8 @@ impl Node {
             opened = self.open_log() => opened,
         };
         let (log, recovered) = opened?;
-        let (peers, replicator) = (Peers::start(nodes, token), &Replicator::new(nodes, token));
+        let peers = Peers::start(nodes, token);
+        let replicator = &Replicator::new(nodes, token);
         // These have the token, so the role ends when it is replaced.
         let shutdown = &shutdown.child_token();
         let replaced = self.disk.tokens.clone().wait_replaced(token.clone());
@@ -244,7 +246,8 @@ impl Node {
             fetching.await;
         }));
         let mut forwarded = JoinSet::new();
-        let (limits, encryption) = (&self.config.limits, &self.disk.encryption);
+        let limits = &self.config.limits;
+        let encryption = &self.disk.encryption;
         // A forwarded connection has two sockets.
         let metrics = self.metrics.clone();
         let mut acceptor = Acceptor::new(limits, 2, encryption.clone(), metrics, health.clone());
@@ -355,7 +358,8 @@ impl Node {
         let cluster = Arc::new(app.snapshot().await.map_err(|e| e.to_string())?);
         let reports = replicator.fetch_reports(is_new_group).await;
         let reports = reports.ok_or("too few of the other coordinators respond")?;
-        let (dir, blobs) = (journals.dir().to_owned(), self.disk.blobs.clone());
+        let dir = journals.dir().to_owned();
+        let blobs = self.disk.blobs.clone();
         let merging = tokio::task::spawn_blocking(move || {
             std::fs::create_dir_all(&dir).map_err(|e| e.to_string())?;
             let merged = merge(&dir, &blobs, &cluster, reports);
@@ -397,7 +401,8 @@ impl Node {
         }
         let lost: Vec<Digest> = unavailable.into_iter().map(|(digest, _)| digest).collect();
         if let Some(first) = lost.first() {
-            let (blobs, first) = (lost.len(), first.short());
+            let blobs = lost.len();
+            let first = first.short();
             tracing::error!(blobs, first, "blobs are lost: no coordinator has them");
         }
         // A new group does not serve before a majority has the data with which it began.

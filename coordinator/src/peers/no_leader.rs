@@ -24,7 +24,8 @@ pub(super) async fn newer_generation(
     leader: watch::Receiver<Option<u64>>,
     token: &Token,
 ) -> (String, PeerStatus) {
-    let (mut logged, mut checks) = (String::new(), 0);
+    let mut logged = String::new();
+    let mut checks = 0;
     loop {
         tokio::time::sleep(PAUSE).await;
         if leader.borrow().is_some() {
@@ -35,7 +36,8 @@ pub(super) async fn newer_generation(
         let nodes = peer_server.nodes();
         let candidates: BTreeSet<&String> =
             nodes.addresses.values().chain(peer_server.join()).collect();
-        let (mut running, mut has_other_token) = (BTreeSet::new(), false);
+        let mut running = BTreeSet::new();
+        let mut has_other_token = false;
         for address in candidates {
             // A coordinator only counts as running at the address that the group has for it.
             let expected = nodes.addresses.iter().find(|(_, at)| *at == address);
@@ -177,7 +179,8 @@ mod tests {
             addresses: all.map(|(id, at)| (id, at.to_owned())).into(),
             ..Coordinators::default()
         };
-        let (anew, new_data) = ("--anew", "new data directory");
+        let anew = "--anew";
+        let new_data = "new data directory";
         for (own, running, expected) in [
             ("new:1", &[2, 3][..], new_data),
             ("new:1", &[2], "keep its data directory"),

@@ -99,7 +99,8 @@ mod tests {
         let (entry_sender, entries) = mpsc::unbounded_channel();
         entry_sender.send(RunsEntry::Skipped).unwrap();
         let (_leader_sender, leader) = watch::channel(None);
-        let (nodes, token) = (Coordinators::default(), Token::from_bits([7; 32]));
+        let nodes = Coordinators::default();
+        let token = Token::from_bits([7; 32]);
         let is_marked = async {
             while !is_incomplete(&runs) {
                 tokio::task::yield_now().await;

@@ -48,7 +48,8 @@ pub(crate) async fn start(
     )
     .await?;
     publish_address(&disk, config.listen);
-    let (token, path) = (disk.tokens.fleet(), disk.data.path().to_path_buf());
+    let token = disk.tokens.fleet();
+    let path = disk.data.path().to_path_buf();
     let worker_token = disk.worker_token.clone();
     let address = config.listen;
     let handle = tokio::spawn(async move {

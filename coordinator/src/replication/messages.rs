@@ -63,7 +63,8 @@ impl Sender {
     /// Ends when the queue is closed.
     async fn run(mut self) {
         while let Some(first) = self.queue.recv().await {
-            let (mut body, mut next) = (BytesMut::new(), Some(first));
+            let mut body = BytesMut::new();
+            let mut next = Some(first);
             while let Some(message) = next.take_if(|message| message.len() <= BODY_BYTES_TARGET) {
                 append_message(&mut body, &message);
                 if body.len() < BODY_BYTES_TARGET {

@@ -50,7 +50,8 @@ impl Pieces {
         if piece.len() < HEADER_BYTES {
             return Err(PieceError::OutOfOrder);
         }
-        let (length, offset) = (piece.get_u64(), piece.get_u64());
+        let length = piece.get_u64();
+        let offset = piece.get_u64();
         if length > MESSAGE_BYTES_MAX {
             return Err(PieceError::TooLarge(length));
         }

@@ -124,7 +124,8 @@ impl Replicator {
         let peers = &self.0.peers;
         let (sender, mut results) = mpsc::channel(peers.len().max(1));
         for peer in peers {
-            let (result, sender) = (act(peer.clone()), sender.clone());
+            let result = act(peer.clone());
+            let sender = sender.clone();
             tokio::spawn(async move {
                 let _ = sender.send(result.await).await;
             });
@@ -177,7 +178,8 @@ impl Replicator {
         let kind = if replaces_all { "all" } else { "more" };
         let path = format!("/v1/peers/{}/reports/{journal}/{kind}", self.0.own_id);
         let send = |peer: Peer| {
-            let (path, body) = (path.clone(), body.clone());
+            let path = path.clone();
+            let body = body.clone();
             async move {
                 let sent = peer.client.call(Method::POST, &path, body);
                 let sent = tokio::time::timeout(REPORTS_TIMEOUT, sent).await;
@@ -224,7 +226,8 @@ impl Replicator {
         for (digest, path) in missing {
             // Not the name of a partial upload, because the blob may be uploaded at the same time.
             let part = path.with_file_name(format!("{}-copy", digest.hex()));
-            let (mut is_here, mut lacking) = (false, 0);
+            let mut is_here = false;
+            let mut lacking = 0;
             for peer in self.0.peers.iter() {
                 if is_here || away.contains(&peer.id) {
                     continue;
@@ -320,7 +323,8 @@ impl Replicator {
         if !waits_for_all {
             awaited = &awaited - &self.unreachable_peers().await;
         }
-        let (mut all, mut still_needed) = (Vec::new(), peers.len().div_ceil(2));
+        let mut all = Vec::new();
+        let mut still_needed = peers.len().div_ceil(2);
         while (still_needed > 0 || !awaited.is_empty())
             && let Some(Ok((id, batches))) = fetches.join_next().await
         {

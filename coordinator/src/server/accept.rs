@@ -135,8 +135,10 @@ pub(crate) async fn answer_once(
     encryption: Option<Encryption>,
     respond: impl Fn(&Request) -> Option<Response> + Clone + Send + Sync + 'static,
 ) {
-    let (stop, abort) = (CancellationToken::new(), CancellationToken::new());
-    let (answered, refused) = (stop.clone(), abort.clone());
+    let stop = CancellationToken::new();
+    let abort = CancellationToken::new();
+    let answered = stop.clone();
+    let refused = abort.clone();
     let app = Router::new().fallback(move |request: Request| async move {
         answered.cancel();
         let response = respond(&request);
@@ -166,15 +168,19 @@ pub(crate) async fn serve(
     mut acceptor: Acceptor,
     stop: CancellationToken,
 ) {
-    let (tasks, abort) = (TaskTracker::new(), CancellationToken::new());
+    let tasks = TaskTracker::new();
+    let abort = CancellationToken::new();
     let limits = acceptor.limits.clone();
     loop {
         let (stream, permit) = select! {
             () = stop.cancelled() => break,
             accepted = acceptor.accept(&listener) => accepted,
         };
-        let (app, stop, abort) = (app.clone(), stop.clone(), abort.clone());
-        let (limits, encryption) = (limits.clone(), acceptor.encryption.clone());
+        let app = app.clone();
+        let stop = stop.clone();
+        let abort = abort.clone();
+        let limits = limits.clone();
+        let encryption = acceptor.encryption.clone();
         tasks.spawn(async move {
             let _permit = permit;
             serve_client(stream, app, &limits, encryption, &stop, &abort).await;

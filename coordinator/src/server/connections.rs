@@ -95,7 +95,8 @@ impl Acceptor {
         let Ok(permit) = self.refusals.clone().try_acquire_owned() else {
             return;
         };
-        let (limits, encryption) = (self.limits.clone(), self.encryption.clone());
+        let limits = self.limits.clone();
+        let encryption = self.encryption.clone();
         let reason = Arc::clone(&self.reason);
         tokio::spawn(async move {
             let _permit = permit;

@@ -87,7 +87,8 @@ impl LeaderServices {
     /// # Errors
     /// The stored metrics cannot be read, or the store belongs to another fleet.
     pub(crate) async fn open(parts: LeaderServicesParts<'_>) -> Result<LeaderServices, StartError> {
-        let (disk, limits) = (parts.disk, &parts.config.limits);
+        let disk = parts.disk;
+        let limits = &parts.config.limits;
         let mut store = None;
         if let Some(attachment) = disk.store.clone() {
             let lease = LeaseParts {
@@ -111,7 +112,8 @@ impl LeaderServices {
         let cluster = cluster.map_err(|e| RunError::Fatal(e.to_string()))?;
         let restore_mark = cluster.restore_mark();
         let instance = getrandom::u64().map_err(|e| RunError::Fatal(e.to_string()))?;
-        let (dir, blobs) = (disk.data.tracker(), disk.blobs.clone());
+        let dir = disk.data.tracker();
+        let blobs = disk.blobs.clone();
         let opened = tokio::task::spawn_blocking(move || Index::open(&dir, &blobs, &cluster)).await;
         let tracker = Tracker::start(TrackerParts {
             dir: disk.data.tracker(),
@@ -192,7 +194,8 @@ impl LeaderServices {
         let port = parts.address.port();
         let app = Some(context.app.clone());
         let rules = AuthRules::new(disk.tokens.clone(), limits.call(), port, app);
-        let (metrics, health) = (context.metrics.clone(), context.health.clone());
+        let metrics = context.metrics.clone();
+        let health = context.health.clone();
         let server = tokio::spawn(accept::serve(
             parts.listener,
             router.layer(from_fn_with_state(rules, guard)),
@@ -271,8 +274,10 @@ impl LeaderServices {
         shutdown: &CancellationToken,
         remove_address: impl FnOnce(),
     ) -> Result<(), RunError> {
-        let (context, mut tracker_end) = (self.context, self.tracker_end);
-        let (mut loop_result, mut tracker_result) = (None, None);
+        let context = self.context;
+        let mut tracker_end = self.tracker_end;
+        let mut loop_result = None;
+        let mut tracker_result = None;
         tokio::select! {
             () = shutdown.cancelled() => {}
             result = &mut end => loop_result = Some(result),

@@ -18,7 +18,8 @@ async fn add_dataset(fleet: &Fleet) {
         { "name": "y", "kind": "categorical", "width": 1, "nulls": 0, "distinct": 2, "top": [["no", 80], ["yes", 20]] },
     ]);
     let manifest = json!({ "version": VERSION, "rows": 100, "files": [], "columns": columns, "source": "d.csv", "source_digest": VERSION });
-    let (name, manifest) = ("d".to_owned(), manifest.to_string());
+    let name = "d".to_owned();
+    let manifest = manifest.to_string();
     let added = fleet.add_dataset(AddDataset { name, manifest }).await;
     added.unwrap();
 }

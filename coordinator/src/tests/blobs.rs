@@ -58,7 +58,8 @@ async fn downloaded_blobs_equal_uploaded_ones() {
 async fn blobs_with_a_wrong_digest_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let coordinator = start(&dir).await;
-    let (token, digest) = (coordinator.token(), Digest::of(b"right"));
+    let token = coordinator.token();
+    let digest = Digest::of(b"right");
     let path = format!("/v1/blobs/{}", digest.hex());
     let (status, answer) = coordinator.http("PUT", &path, Some(&token), b"wrong").await;
     assert_eq!(status, 422, "{answer}");
@@ -206,7 +207,8 @@ async fn checkpoints_with_missing_blobs_are_not_published() {
         .send(FromWorker::Events(vec![(1, event.clone()), (2, later)]))
         .await
         .unwrap();
-    let (mut missing, mut acknowledged) = (None, None);
+    let mut missing = None;
+    let mut acknowledged = None;
     while missing.is_none() || acknowledged.is_none() {
         match worker.receive().await {
             Some(ToWorker::Order(Order::UploadAgain { chunks, .. })) => missing = Some(chunks),

@@ -15,7 +15,8 @@ use crate::{Role, discover, revoke_token, rotate_token};
 async fn only_health_checks_need_no_token() {
     let dir = tempfile::tempdir().unwrap();
     let coordinator = start(&dir).await;
-    let (token, wrong) = (coordinator.token(), "00".repeat(32));
+    let token = coordinator.token();
+    let wrong = "00".repeat(32);
     for (path, status_without, status_with) in [
         ("/healthz", 200, 200),
         ("/readyz", 200, 200),
@@ -100,7 +101,8 @@ async fn a_revoked_token_ends_its_streams() {
 async fn a_replaced_token_ends_its_streams_and_others_stay() {
     let dir = tempfile::tempdir().unwrap();
     let coordinator = start(&dir).await;
-    let (data, address) = (dir.path().join("data"), coordinator.fleet.address());
+    let data = dir.path().join("data");
+    let address = coordinator.fleet.address();
     let worker_token = coordinator.running.worker_token.as_ref().unwrap();
     let for_workers = Fleet::at(address, worker_token).unwrap();
     assert!(for_workers.get("/v1/sweeps").await.is_err());
@@ -120,7 +122,8 @@ async fn a_replaced_token_ends_its_streams_and_others_stay() {
 async fn an_expired_token_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let coordinator = start(&dir).await;
-    let (data, now) = (dir.path().join("data"), system_time());
+    let data = dir.path().join("data");
+    let now = system_time();
     for (name, expires, status) in [("old", now.0, 401), ("new", now.0 + 86_400_000, 200)] {
         let token = create_token(&data, name, Role::Read, now, Some(WallMs(expires))).unwrap();
         let response = coordinator.http("GET", "/v1/sweeps", Some(token.expose()), b"");

@@ -303,7 +303,8 @@ async fn sweeps_that_are_created_together_all_get_samplers() {
     let joined = FakeWorker::join(&coordinator.fleet, 1, 2).await;
     let worker = tokio::spawn(joined.finish_all());
     let submit = |request: u64| {
-        let (fleet, name) = (coordinator.fleet.clone(), format!("noops-{request:02}"));
+        let fleet = coordinator.fleet.clone();
+        let name = format!("noops-{request:02}");
         let submission = Submit {
             request_id: request,
             ..noops(&name, &[0.1])

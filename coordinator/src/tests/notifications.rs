@@ -89,7 +89,8 @@ async fn addresses_are_not_shown_and_survive_a_round_trip() {
         assert!(shown.contains("***") && !shown.contains("TOP"), "{shown}");
     }
     assert_eq!(send(Method::PUT, deployment.clone()).await, deployment);
-    let (path, token) = ("/v1/deployments/d", coordinator.token());
+    let path = "/v1/deployments/d";
+    let token = coordinator.token();
     let (_, stored) = coordinator.http("GET", path, Some(&token), b"").await;
     assert_eq!(stored.matches(url).count(), 2, "{stored}");
     let shown = coordinator.fleet.get("/v1/sweeps/s1/spec").await.unwrap();

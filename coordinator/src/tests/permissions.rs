@@ -93,7 +93,8 @@ async fn every_route_has_a_row_and_follows_it() {
     let dir = tempfile::tempdir().unwrap();
     let coordinator = start(&dir).await;
     let tokens = [Role::Worker, Role::User, Role::Read, Role::Submitter].map(|role| {
-        let (data, name) = (dir.path().join("data"), format!("{role:?}"));
+        let data = dir.path().join("data");
+        let name = format!("{role:?}");
         let token = create_token(&data, &name, role, WallMs(1), None).unwrap();
         (role, token.expose().to_owned())
     });

@@ -40,7 +40,8 @@ impl Reports {
 
     /// Sends a batch and waits for its acknowledgement.
     async fn store(&mut self, batch: ReportBatch) {
-        let (attempt, sequence) = (batch.attempt, batch.sequence);
+        let attempt = batch.attempt;
+        let sequence = batch.sequence;
         self.sender.send(batch).await.unwrap();
         let ack = tokio::time::timeout(TIMEOUT, self.receiver.next())
             .await
@@ -170,7 +171,8 @@ async fn segments_contain_the_same_metrics_as_their_journals() {
 
 /// The entries of a list, and the number of pieces in which they arrive.
 async fn read(coordinator: &TestCoordinator, path: &str) -> (Vec<Value>, usize) {
-    let (mut entries, mut pieces) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut pieces = 0;
     let mut stream = coordinator.fleet.read(path).await.unwrap();
     while let Some(piece) = stream.next().await.unwrap() {
         assert!(piece.json.len() < 2 << 20, "{} bytes", piece.json.len());

@@ -122,7 +122,8 @@ async fn responses_of_servers_cannot_act_as_pages_of_the_coordinator() {
         let path = "/v1/deployments/d/replicas";
         let announced = send(&coordinator, Method::POST, path, replica.clone()).await;
         assert_eq!(announced, 200);
-        let (path, token) = (format!("/serve/d/{sent}"), coordinator.token());
+        let path = format!("/serve/d/{sent}");
+        let token = coordinator.token();
         let (_, text) = coordinator.http("GET", &path, Some(&token), b"").await;
         for header in [
             &format!("content-type: {expected}"),

@@ -23,7 +23,8 @@ pub(super) fn admit(
         | Write::CreateRun(NewRun { tags, .. })
         | Write::CreateLoggedModel { tags, .. }
         | Write::Model(ModelWrite::Create { tags, .. }) => {
-            let (key, value) = (OWNER_TAG.to_owned(), who.name.clone());
+            let key = OWNER_TAG.to_owned();
+            let value = who.name.clone();
             tags.retain(|tag| tag.key != key);
             tags.push(Pair { key, value });
             None

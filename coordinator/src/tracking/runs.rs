@@ -159,7 +159,8 @@ impl Runs {
             return;
         };
         let reply = self.replication().waiting.remove(&id);
-        let (write, index) = (Box::new(write), Some(index));
+        let write = Box::new(write);
+        let index = Some(index);
         let job = Job::Write {
             write,
             index,
@@ -309,7 +310,8 @@ impl Writer {
     /// Handles jobs until the queue is closed.
     fn run(mut self, mut queue: mpsc::Receiver<Job>) {
         while let Some(first) = queue.blocking_recv() {
-            let (mut writes, mut replies) = (Vec::new(), Vec::new());
+            let mut writes = Vec::new();
+            let mut replies = Vec::new();
             let mut job = Some(first);
             while let Some(Job::Write {
                 write,

@@ -97,7 +97,8 @@ impl TrialRuns {
         // Each change of the database also hides the copies of sweeps that no longer exist.
         let is_first = copied.updated.is_none();
         if changed.is_empty() && (is_first || count != copied.trials.len()) {
-            let (trials, sweeps) = (Vec::new(), sweeps.clone());
+            let trials = Vec::new();
+            let sweeps = sweeps.clone();
             self.runs.write(Write::Trials { trials, sweeps }).await?;
         }
         let cluster = Arc::new(cluster);
@@ -142,7 +143,8 @@ async fn read(
 fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) -> TrialRun {
     let label = sweep.label_of(trial.number);
     let time = |at: WallMs| i64::try_from(at.0).unwrap_or(i64::MAX);
-    let (first_attempt, last_attempt) = (trial.history.first(), trial.history.last());
+    let first_attempt = trial.history.first();
+    let last_attempt = trial.history.last();
     let ended = last_attempt.and_then(|attempt| Some(time(attempt.ended.as_ref()?.0)));
     let objective = &sweep.spec.objective.metric;
     let value = sweep.value_of(trial);

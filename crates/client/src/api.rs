@@ -123,7 +123,8 @@ impl Api {
         let request = Request::new(Full::<Bytes>::default());
         let path = format!("{}{path}", self.prefix);
         let response = self.http.forward_patiently(request, &path).await?;
-        let (status, mut body) = (response.status(), response.into_body());
+        let status = response.status();
+        let mut body = response.into_body();
         if !status.is_success() {
             return Err(refusal(status, &read_body(body).await.map_err(cut_off)?));
         }

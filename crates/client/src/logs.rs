@@ -90,7 +90,8 @@ impl LogReader {
     /// # Errors
     /// Those of [`LogReader::next`].
     pub async fn all(mut self, fleet: &Fleet, trial: &str) -> Result<Vec<LogEntry>, Error> {
-        let (is_tail, mut lines) = (self.tail.is_some(), Vec::new());
+        let is_tail = self.tail.is_some();
+        let mut lines = Vec::new();
         loop {
             let page = self.next(fleet, trial).await?;
             let is_last = is_tail || page.len() != bonfire_proto::wire::LOG_PAGE_LINES;

@@ -34,7 +34,8 @@ pub fn check_coordinator(fleet: &FleetDocument) -> Result<(), Error> {
 
 /// What a program loses if it is told to stop.
 pub fn describe_loss(one: &UnsavedDocument) -> String {
-    let (trial, time) = (&one.trial, one.since.get(..19).unwrap_or_default());
+    let trial = &one.trial;
+    let time = one.since.get(..19).unwrap_or_default();
     let time = time.replace('T', " ");
     match one.has_checkpoint {
         true => format!(

@@ -56,7 +56,8 @@ impl Division {
     /// - `times`: those of each member for the same steps, with this division.
     /// - `saves_memory`: no member may have to hold more sums at a time than some member does with an even division.
     pub fn improved(&self, times: &[StepTimes], saves_memory: bool) -> Option<Division> {
-        let (shards, members) = (self.0.iter().sum::<u32>(), self.0.len());
+        let shards = self.0.iter().sum::<u32>();
+        let members = self.0.len();
         if times.len() != members || self.0.contains(&0) {
             return None;
         }

@@ -161,7 +161,8 @@ impl<'a> Incoming<'a> {
         let scalars = self.header[2] as usize;
         let mut header = Header::default();
         for words in self.header[3..].chunks_exact(scalars + 1) {
-            let (start, end) = (words[0] as u32, (words[0] >> 32) as u32);
+            let start = words[0] as u32;
+            let end = (words[0] >> 32) as u32;
             header.nodes.push(start..end);
             let scalars = words[1..].iter().map(|word| f64::from_bits(*word));
             header.scalars.push(scalars.collect());
@@ -377,10 +378,8 @@ fn wait(streams: &[Option<Stream>], sending_to: &[usize], receiving_from: &[usiz
     let mut sockets: Vec<PollFd<'_>> = Vec::new();
     for (member, stream) in streams.iter().enumerate() {
         let Some(stream) = stream else { continue };
-        let (sends, receives) = (
-            sending_to.contains(&member),
-            receiving_from.contains(&member),
-        );
+        let sends = sending_to.contains(&member);
+        let receives = receiving_from.contains(&member);
         let Some(flags) = stream.events(sends, receives) else {
             return;
         };

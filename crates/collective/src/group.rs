@@ -278,7 +278,8 @@ impl Group {
         let header = Header::single(0..1, vec![]).encode(tag);
         let mut outgoing = self.to_others(&header, &[bytemuck::cast_slice(values)]);
         let mut all = vec![0.0; lengths.iter().sum()];
-        let (mut remaining, mut incoming) = (&mut all[..], Vec::new());
+        let mut remaining = &mut all[..];
+        let mut incoming = Vec::new();
         for (from, length) in lengths.iter().enumerate() {
             let (part, rest) = std::mem::take(&mut remaining).split_at_mut(*length);
             remaining = rest;
@@ -312,7 +313,8 @@ impl Group {
             return Ok(Vec::new());
         }
         let mut all = vec![0.0; lengths.iter().skip(1).sum()];
-        let (mut remaining, mut incoming) = (&mut all[..], Vec::new());
+        let mut remaining = &mut all[..];
+        let mut incoming = Vec::new();
         for (from, length) in lengths.iter().enumerate().skip(1) {
             let (part, rest) = std::mem::take(&mut remaining).split_at_mut(*length);
             remaining = rest;

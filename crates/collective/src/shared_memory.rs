@@ -84,7 +84,8 @@ impl SharedMemory {
     #[allow(unsafe_code)]
     pub fn write(&mut self, parts: &[IoSlice<'_>]) -> usize {
         let written = self.counter(self.side, Counter::Written);
-        let (start, space) = (written.load(SeqCst), RING_BYTES - self.filled(self.side));
+        let start = written.load(SeqCst);
+        let space = RING_BYTES - self.filled(self.side);
         let mut count = 0;
         for part in parts {
             let length = part.len().min(space.min(COPY_BYTES_MAX) - count);
@@ -103,7 +104,8 @@ impl SharedMemory {
     /// Reads into the start of `buffer`, and returns the number of bytes: 0 if the ring is empty.
     #[allow(unsafe_code)]
     pub fn read(&mut self, buffer: &mut [u8]) -> usize {
-        let (read, other) = (self.counter(self.side, Counter::Read), 1 - self.side);
+        let read = self.counter(self.side, Counter::Read);
+        let other = 1 - self.side;
         let length = buffer.len().min(self.filled(other)).min(COPY_BYTES_MAX);
         let (from, count) = self.position(other, read.load(SeqCst), length);
         // SAFETY: these bytes are inside the ring, and the other side overwrites them only after the counter has changed.
@@ -168,7 +170,8 @@ mod tests {
         let (mut one, location) = SharedMemory::create().unwrap();
         let mut other = SharedMemory::open(location).unwrap();
         let sent: Vec<u8> = (0..3 * RING_BYTES).map(|i| (i % 251) as u8).collect();
-        let (mut written, mut received) = (0, Vec::new());
+        let mut written = 0;
+        let mut received = Vec::new();
         while received.len() < sent.len() {
             while one.can_write() && written < sent.len() {
                 let (first, second) = sent[written..].split_at(1);

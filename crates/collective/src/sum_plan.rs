@@ -111,7 +111,8 @@ pub(crate) fn sum_slice(
     }
     let scalar_count = scalars.first().map_or(0, |scalars| scalars.len());
     if let Some(other) = scalars.iter().find(|other| other.len() != scalar_count) {
-        let (left, right) = (scalar_count, other.len());
+        let left = scalar_count;
+        let right = other.len();
         return Err(crate::ReduceError::Length { left, right }.into());
     }
     let Some(plan) = SumPlan::new(shards, &nodes)? else {

@@ -91,14 +91,16 @@ impl<P: Part> Tree<P> {
     /// The part to which that of `shard` would be added first, if it is there. A caller that adds to it in place needs no memory for the
     /// second part; it must then call [`Tree::add_empty`].
     pub fn left_sibling(&mut self, shard: u32) -> Option<&mut P> {
-        let (start, end) = (shard.checked_sub(1)?, shard.checked_add(1)?);
+        let start = shard.checked_sub(1)?;
+        let end = shard.checked_add(1)?;
         let parent = ancestors(self.shards, &(shard..end)).ok()?.pop()?;
         let sibling = self.nodes.get_mut(&(start, shard))?;
         sibling.as_mut().filter(|_| parent == (start, end))
     }
 
     fn insert(&mut self, node: Range<u32>, mut part: Option<P>) -> Result<(), ReduceError> {
-        let (start, end) = (node.start, node.end);
+        let start = node.start;
+        let end = node.end;
         let ancestors = ancestors(self.shards, &node)?;
         let previous = self.nodes.range(..(end, 0)).next_back();
         if previous.is_some_and(|((_, previous_end), _)| *previous_end > start) {
@@ -149,7 +151,8 @@ impl<P: Part> Tree<P> {
             return Ok(None);
         }
         let middle = middle(start, end);
-        let (left, right) = (self.sum(start, middle)?, self.sum(middle, end)?);
+        let left = self.sum(start, middle)?;
+        let right = self.sum(middle, end)?;
         join(left, right)
     }
 }
@@ -184,7 +187,8 @@ fn middle(start: u32, end: u32) -> u32 {
 
 /// The ancestors of a node, starting with the root.
 fn ancestors(shards: u32, node: &Range<u32>) -> Result<Vec<(u32, u32)>, ReduceError> {
-    let (mut start, mut end) = (0, shards);
+    let mut start = 0;
+    let mut end = shards;
     let mut ancestors = Vec::new();
     while (start, end) != (node.start, node.end) {
         let middle = middle(start, end);

@@ -59,7 +59,8 @@ fn run_group_with_addresses<T: Send + 'static>(
     let addresses = addresses.collect();
     let member = Arc::new(member);
     let threads = endpoints.into_iter().enumerate().map(|(rank, endpoint)| {
-        let (members, member) = (Arc::clone(&members), Arc::clone(&member));
+        let members = Arc::clone(&members);
+        let member = Arc::clone(&member);
         thread::spawn(move || {
             let (listener, identity) = endpoint;
             let never = Box::new(|| false);
@@ -299,7 +300,9 @@ fn a_member_retries_until_it_is_accepted() {
     let (listeners, addresses) = two_listeners();
     let [first, second] = listeners;
     let identity = || Identity::new(false).unwrap();
-    let (own, other, removed) = (identity(), identity(), identity());
+    let own = identity();
+    let other = identity();
+    let removed = identity();
     let member = |identity: &Identity, rank: usize| Member {
         address: addresses[rank].clone(),
         key: identity.key().to_owned(),

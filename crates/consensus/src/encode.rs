@@ -128,7 +128,8 @@ fn decode_section(reader: &mut &[u8]) -> Result<Section, DecodeError> {
     let count = reader.try_get_u32_le()?;
     let mut entries = Vec::new();
     for _ in 0..count {
-        let (index, term) = (reader.try_get_u64_le()?, reader.try_get_u64_le()?);
+        let index = reader.try_get_u64_le()?;
+        let term = reader.try_get_u64_le()?;
         if reader.try_get_u8()? != 0 {
             return Err(DecodeError::Malformed("an entry of an unknown kind"));
         }
@@ -188,7 +189,8 @@ pub(crate) fn decode_snapshot(mut reader: &[u8]) -> Result<Snapshot, DecodeError
     if crc32c::crc32c(reader) != crc {
         return Err(DecodeError::Malformed("the checksum does not match"));
     }
-    let (index, term) = (reader.try_get_u64_le()?, reader.try_get_u64_le()?);
+    let index = reader.try_get_u64_le()?;
+    let term = reader.try_get_u64_le()?;
     let mut conf_state = ConfState::default();
     for ids in [&mut conf_state.voters, &mut conf_state.learners] {
         for _ in 0..reader.try_get_u32_le()? {

@@ -28,7 +28,8 @@ impl Timeouts {
     }
 
     pub(crate) fn apply_to<S: Storage>(&mut self, raw: &mut RawNode<S>) {
-        let (term, role) = (raw.raft.term, raw.raft.state);
+        let term = raw.raft.term;
+        let role = raw.raft.state;
         let timeout = match self.current {
             Some((last_term, last_role, timeout)) if (last_term, last_role) == (term, role) => {
                 timeout

@@ -162,7 +162,8 @@ impl World {
         let started = &mut self.nodes[node];
         started.host = Some(host);
         started.starts += 1;
-        let (start, delay) = (started.starts, self.below(TICK));
+        let start = started.starts;
+        let delay = self.below(TICK);
         self.schedule(delay, Event::Tick { node, start });
         self.handle(node, outputs);
     }
@@ -197,7 +198,8 @@ impl World {
                     let delay = 1 + self.below(if self.is_calm { 20 } else { 150 });
                     let writing = &mut self.nodes[node];
                     writing.sync_at = writing.sync_at.max(self.now + delay);
-                    let (delay, start) = (writing.sync_at - self.now, writing.starts);
+                    let delay = writing.sync_at - self.now;
+                    let start = writing.starts;
                     self.schedule(delay, Event::Synced { node, start });
                 }
                 Output::Send { to, message } => self.send(node, to as usize - 1, &message),
@@ -329,7 +331,8 @@ impl World {
                 self.start(node);
             }
         }
-        let (start, last_tag) = (self.now, self.next_tag);
+        let start = self.now;
+        let last_tag = self.next_tag;
         let newest = |world: &World| world.applied.values().map(|(value, _)| *value).max();
         while newest(self) <= Some(last_tag) || !self.has_converged() {
             assert!(

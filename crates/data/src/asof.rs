@@ -166,8 +166,8 @@ fn read_keys(
     let names: Vec<String> = names.into_iter().flatten().map(str::to_owned).collect();
     let mut found = Vec::with_capacity(usize::try_from(source.dataset.rows).unwrap_or_default());
     let per_second = |name: &str| units_per_second(&source.dataset.columns, name);
-    let (time_divisor, created_divisor) =
-        (per_second(source.time), created.map_or(1.0, per_second));
+    let time_divisor = per_second(source.time);
+    let created_divisor = created.map_or(1.0, per_second);
     let mut interned: HashMap<String, Arc<str>> = HashMap::new();
     rows(source.dataset, &names, blob, &mut |table| {
         let column = |name: &str| {
@@ -180,7 +180,8 @@ fn read_keys(
             Some(Cell::Real(x)) => *x,
             _ => f64::NAN,
         };
-        let (entities, times) = (column(source.entity), column(source.time));
+        let entities = column(source.entity);
+        let times = column(source.time);
         for (row, entity) in entities.into_iter().flatten().enumerate() {
             let text = match entity {
                 Cell::Real(x) => Some(number::text(*x)),

@@ -65,7 +65,8 @@ impl Augmenter {
         });
         let side = (1.0 - area * (1.0 - self.settings.crop)).sqrt();
         let [_, height, width] = self.shape;
-        let (rows, mut columns) = (sources(height, side, down), sources(width, side, across));
+        let rows = sources(height, side, down);
+        let mut columns = sources(width, side, across);
         if self.settings.flip && flip < 0.5 {
             columns.reverse();
         }
@@ -123,7 +124,8 @@ mod tests {
             crop: 0.3,
         };
         let augmenter = Augmenter::new(settings, &InputShape::Image([3, 64, 48]), 7).unwrap();
-        let (order, size) = (Order::of_blocks(100, 1, 3), 3 * 64 * 48);
+        let order = Order::of_blocks(100, 1, 3);
+        let size = 3 * 64 * 48;
         let request = BatchRequest {
             epoch: 2,
             shard: 0,
@@ -162,10 +164,8 @@ mod tests {
         assert_eq!(images, changed(false, 0.25));
         assert!(images.iter().all(|image| image.is_sorted()));
         let sides = images.iter().map(|image| image[99] - image[0]);
-        let (least, most) = (
-            sides.clone().fold(99.0, f32::min),
-            sides.fold(0.0, f32::max),
-        );
+        let least = sides.clone().fold(99.0, f32::min);
+        let most = sides.fold(0.0, f32::max);
         assert!(
             (49.0..53.0).contains(&least) && most > 97.0,
             "{least} {most}"

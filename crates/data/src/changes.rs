@@ -33,7 +33,8 @@ pub fn changes(old: &DatasetManifest, new: &DatasetManifest) -> Vec<String> {
 fn column(before: &Column, after: &Column) -> Option<String> {
     let mut parts = Vec::new();
     if before.kind != after.kind {
-        let (old, new) = (before.kind.name(), after.kind.name());
+        let old = before.kind.name();
+        let new = after.kind.name();
         parts.push(format!("kind {old} to {new}"));
     }
     for (name, old, new) in [

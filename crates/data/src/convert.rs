@@ -272,7 +272,8 @@ fn set_nulls(text: &str, others: &BTreeSet<String>) -> String {
     let texts = std::iter::once(text.trim()).chain(others.iter().map(String::as_str));
     let list = Vec::from_iter(texts.clone().map(|text| Value::from(text).to_string()));
     let flags = Vec::from_iter(texts.map(|text| flag("--null-value", text, "")));
-    let (list, flags) = (list.join(", "), flags.join(" "));
+    let list = list.join(", ");
+    let flags = flags.join(" ");
     format!("set data.null_values: [{list}] (with init or dataset add: {flags})")
 }
 

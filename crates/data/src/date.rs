@@ -316,7 +316,8 @@ mod tests {
 
     #[test]
     fn day_first_is_inferred_from_all_dates_of_a_column() {
-        let (month, day) = ("month/day/year", "day/month/year");
+        let month = "month/day/year";
+        let day = "day/month/year";
         check_column(&["01/02/2024"], None, Some((month, true)));
         check_column(&["01/02/2024"], Some(true), Some((day, false)));
         check_column(&["01/02/2024"], Some(false), Some((month, false)));

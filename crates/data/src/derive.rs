@@ -240,7 +240,8 @@ impl VersionWriter {
         if batch.num_columns() >= plans.len() {
             return Ok(batch);
         }
-        let (schema, rows) = (batch.schema(), batch.num_rows());
+        let schema = batch.schema();
+        let rows = batch.num_rows();
         let is_planned = |name: &String| plans.iter().any(|plan| plan.name == *name);
         if let Some(other) = schema
             .fields()
@@ -273,7 +274,8 @@ impl VersionWriter {
 
     pub fn push(&mut self, batch: RecordBatch) -> Result<(), DataError> {
         let mismatch = || DataError::request("the columns differ from those of the rows before");
-        let (expected, found) = (&self.schema.file_schema, batch.schema());
+        let expected = &self.schema.file_schema;
+        let found = batch.schema();
         let names = |schema: &ArrowSchema| -> Vec<String> {
             schema.fields().iter().map(|f| f.name().clone()).collect()
         };
@@ -328,7 +330,8 @@ mod tests {
         let folder = folder.path();
         let all = imported(folder, 0..10_000);
         let blob = |digest: &Digest| folder.join(digest.hex());
-        let (one, two) = (imported(folder, 0..6_000), imported(folder, 5_000..10_000));
+        let one = imported(folder, 0..6_000);
+        let two = imported(folder, 5_000..10_000);
         let replaced = replaced_rows(&one, &two, &["id".to_owned()], &blob).unwrap();
         assert_eq!(replaced, (5_000..6_000).collect());
         let found = combine(&[(&one, &replaced), (&two, &RowSet::new())], &blob, folder).unwrap();

@@ -125,7 +125,8 @@ fn check_skipped(
     let share = skipped.len() as f64 / all as f64;
     match skipped.first() {
         Some(first) if share > options.unreadable_max.unwrap_or_default() => {
-            let (count, error) = (skipped.len(), &first.error);
+            let count = skipped.len();
+            let error = &first.error;
             let problem = format!(
                 "{count} of {all} rows cannot be read, more than allowed; the first error: {error}"
             );
@@ -189,7 +190,8 @@ fn report(
     rows: &SourceReader,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<(), DataError> {
-    let (done, total) = (rows.log().bytes(), Some(rows.bytes_total));
+    let done = rows.log().bytes();
+    let total = Some(rows.bytes_total);
     match progress(Progress::Bytes { done, total }) {
         true => Ok(()),
         false => Err(DataError::Cancelled),

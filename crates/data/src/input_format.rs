@@ -56,7 +56,8 @@ impl InputFormat {
         match (input, encodings) {
             (InputShape::Image(_), [Encoding::EncodedImage { preprocessing, .. }]) => {
                 let channel = |channel: usize| {
-                    let (mean, std) = (preprocessing.mean[channel], preprocessing.std[channel]);
+                    let mean = preprocessing.mean[channel];
+                    let std = preprocessing.std[channel];
                     std::array::from_fn(|byte| ((byte as f64 / 255.0 - mean) / std) as f32)
                 };
                 InputFormat::Pixels(Box::new(std::array::from_fn(channel)))

@@ -98,7 +98,8 @@ impl Loader {
         augmenter: Option<Augmenter>,
         requests: impl Iterator<Item = BatchRequest> + Clone + Send + 'static,
     ) -> std::io::Result<Loader> {
-        let (row_bytes, is_dropped) = (part.batch_row_bytes(), Arc::<AtomicBool>::default());
+        let row_bytes = part.batch_row_bytes();
+        let is_dropped = Arc::<AtomicBool>::default();
         let mut rows = RowStream::start(part, order, requests.clone(), Arc::clone(&is_dropped))?;
         Loader::spawn(requests, row_bytes, is_dropped, move |request| {
             let mut batch = rows.next_batch(request)?;
@@ -250,7 +251,8 @@ mod tests {
 
     #[test]
     fn batches_come_in_the_requested_order() {
-        let (prepared, order) = (prepared(), Order::of_blocks(10, 1, 3));
+        let prepared = prepared();
+        let order = Order::of_blocks(10, 1, 3);
         let mut loader = Loader::start(prepared.clone(), order, None, requests(600)).unwrap();
         for request in requests(600) {
             let (answered, batch) = loader.next().unwrap();
@@ -263,7 +265,8 @@ mod tests {
 
     #[test]
     fn stored_rows_are_fetched_before_they_are_taken() {
-        let (prepared, (sender, requested)) = (prepared(), std::sync::mpsc::channel());
+        let prepared = prepared();
+        let (sender, requested) = std::sync::mpsc::channel();
         let plan = requests(5).inspect(move |_| sender.send(()).unwrap());
         let loader = Loader::start_stored(prepared.clone(), Prepared::train_rows_batch, plan);
         assert_eq!(requested.iter().take(5).count(), 5); // returns, or the test never ends
@@ -273,8 +276,10 @@ mod tests {
 
     #[test]
     fn an_epoch_has_each_row_once_and_a_short_last_batch() {
-        let (prepared, order) = (prepared(), Order::of_blocks(10, 1, 3));
-        let (mut seen, mut last) = (Vec::<i32>::new(), 0);
+        let prepared = prepared();
+        let order = Order::of_blocks(10, 1, 3);
+        let mut seen = Vec::<i32>::new();
+        let mut last = 0;
         for start in [0, 4, 8] {
             let batch = prepared.train_batch(&order, 1, start..start + 4);
             let bonfire_spec::batch::Target::Classes(classes) = &batch.target else {

@@ -19,7 +19,8 @@ impl Notice {
     }
 
     pub(crate) fn column(name: &str, text: impl Into<String>) -> Notice {
-        let (column, text) = (Some(name.to_owned()), text.into());
+        let column = Some(name.to_owned());
+        let text = text.into();
         Notice { column, text }
     }
 }

@@ -147,7 +147,9 @@ fn strip_signs_and_unit(text: &str) -> Option<(&str, bool, Option<char>)> {
         let (rest, negative, unit) = strip_signs_and_unit(rest)?;
         return unit.is_none().then_some((rest, negative, Some(sign)));
     }
-    let (mut text, mut negative, mut unit) = (text, false, None);
+    let mut text = text;
+    let mut negative = false;
+    let mut unit = None;
     if let Some(inner) = text.strip_prefix('(').and_then(|t| t.strip_suffix(')')) {
         (text, negative) = (inner.trim(), true);
     }

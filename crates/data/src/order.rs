@@ -36,7 +36,8 @@ enum Kind {
 impl Order {
     /// The order of the training rows of a trial.
     pub fn of(spec: &Spec, manifest: &PreparedManifest) -> Order {
-        let (rows, row_bytes) = (manifest.train.rows, u64::from(manifest.row_bytes));
+        let rows = manifest.train.rows;
+        let row_bytes = u64::from(manifest.row_bytes);
         let data = spec.data.as_ref();
         let shuffle = data.map_or(Shuffle::Auto, |data| data.shuffle);
         let batches = Batches {

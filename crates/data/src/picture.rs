@@ -205,7 +205,8 @@ fn centre(image: &DynamicImage, [width, height]: [u32; 2], resizing: Resizing) -
         Resizing::Timm => (f64::from(all - kept) / 2.0).round_ties_even() as u32,
         Resizing::Transformers | Resizing::Stretched => (all - kept) / 2,
     };
-    let (left, top) = (margin(image.width(), width), margin(image.height(), height));
+    let left = margin(image.width(), width);
+    let top = margin(image.height(), height);
     image.crop_imm(left, top, width, height)
 }
 

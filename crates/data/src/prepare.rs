@@ -100,7 +100,8 @@ pub fn prepare_from_features(
         .map(|manifest| Prepared::open(manifest, blob));
     let features = features.collect::<Result<Vec<_>, _>>()?;
     if dataset.version != preparation.version {
-        let (have, want) = (dataset.version.short(), preparation.version.short());
+        let have = dataset.version.short();
+        let want = preparation.version.short();
         return Err(DataError::request(format!(
             "the dataset has version {have}, but {want} is to be prepared"
         )));

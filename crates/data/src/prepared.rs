@@ -52,7 +52,8 @@ impl Prepared {
     /// # Errors
     /// A file is missing or has another length than in the manifest, or the manifest contradicts itself.
     pub fn open(manifest: &PreparedManifest, blob: BlobPath<'_>) -> Result<Prepared, DataError> {
-        let (layout, bytes) = (Layout::of(manifest)?, manifest.row_bytes.into());
+        let layout = Layout::of(manifest)?;
+        let bytes = manifest.row_bytes.into();
         let test = manifest.test.as_ref();
         Ok(Prepared {
             train: Rows::open(&manifest.train, bytes, blob)?,

@@ -85,7 +85,9 @@ impl RemotePart {
         blobs: Arc<dyn BlobReader>,
         limits: PieceLimits,
     ) -> Result<RemotePart, DataError> {
-        let (mut files, mut rows, mut is_consistent) = (Vec::new(), 0, true);
+        let mut files = Vec::new();
+        let mut rows = 0;
+        let mut is_consistent = true;
         let checksum_bytes: u64 = manifest.checksums.values().map(|blob| blob.bytes).sum();
         for file in &part.files {
             is_consistent &=
@@ -154,7 +156,8 @@ impl RemotePart {
         pieces: &SyncSender<SentPiece>,
         is_dropped: &AtomicBool,
     ) -> Result<(), DataError> {
-        let (mut rows, size) = (rows.peekable(), self.row_bytes());
+        let mut rows = rows.peekable();
+        let size = self.row_bytes();
         let rows_min = (PIECE_BYTES_MIN / size).min(PIECE_ROWS_MIN);
         let in_memory = (self.limits.memory_bytes / size).max(1);
         // The window in which the disk has failed, for example because it was full. Smaller pieces do not need it.
@@ -164,8 +167,10 @@ impl RemotePart {
                 true => in_memory,
                 false => in_memory.max(self.limits.disk_bytes / size),
             };
-            let (start, mut selected) = (rows.clone(), RowSetBuilder::new(chunk_rows(size)));
-            let (mut window, mut uses) = (first_window, 0);
+            let start = rows.clone();
+            let mut selected = RowSetBuilder::new(chunk_rows(size));
+            let mut window = first_window;
+            let mut uses = 0;
             // A further window must fit whole, or its chunks would be downloaded twice.
             let takes_window = |uses: u64| uses < rows_min && uses + window_rows <= rows_max;
             while uses < rows_max
@@ -273,7 +278,8 @@ impl RowStream {
 
     /// The batch of the next of the requests with which it was started.
     pub fn next_batch(&mut self, request: &BatchRequest) -> Result<Batch, DataError> {
-        let (mut batch, size) = (self.layout.empty_batch(), self.layout.row_bytes);
+        let mut batch = self.layout.empty_batch();
+        let size = self.layout.row_bytes;
         let order = self.order.map(|order| order.epoch(request.epoch));
         for position in request.positions.clone() {
             let row = order.as_ref().map_or(position, |order| order.row(position));

@@ -104,8 +104,8 @@ impl RowSample {
         let Values::Texts(texts) = self.column(column)? else {
             return None;
         };
-        let (tokenizer, texts): (_, Vec<&str>) =
-            (tokenizer.clone(), texts.iter().flatten().collect());
+        let tokenizer = tokenizer.clone();
+        let texts: Vec<&str> = texts.iter().flatten().collect();
         let is_unknown = |text: &&str| tokenizer.is_unknown(text).ok().map(u64::from);
         let unknown: Option<u64> = texts.par_iter().map(is_unknown).sum();
         Some(TextCounts {
@@ -125,7 +125,8 @@ impl RowSample {
         let share = wanted as f64 / rows as f64;
         let is_sampled = |row: u64| Some(mark(row) as f64 <= share * f64::from(1 << 20));
         let failed = |e: crate::arrow::error::ArrowError| DataError::request(e.to_string());
-        let (mut blocks, mut parts) = (BlockReader::new(dataset, blob, columns), Vec::new());
+        let mut blocks = BlockReader::new(dataset, blob, columns);
+        let mut parts = Vec::new();
         while let Some((first, block)) = blocks.next()? {
             let sampled = (first..first + block.num_rows() as u64).map(is_sampled);
             let part = filter_record_batch(&block, &BooleanArray::from_iter(sampled));
@@ -190,7 +191,8 @@ impl RowSample {
         order.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
         let (newest, comparable) = newest_and_comparable(&order);
         let differs = |value: &dyn Fn(usize) -> f64| {
-            let (mut all, mut old) = (Moments::default(), Moments::default());
+            let mut all = Moments::default();
+            let mut old = Moments::default();
             for (position, (_, _, i)) in order.iter().enumerate() {
                 all.add(value(*i));
                 if 2 * position < order.len() {

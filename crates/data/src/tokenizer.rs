@@ -81,7 +81,8 @@ impl Tokenizer {
 
     /// A note if it has cut texts, which are those of this column.
     pub(crate) fn cut_note(&self, column: &str) -> Option<String> {
-        let (texts, context) = (self.texts_cut(), self.context);
+        let texts = self.texts_cut();
+        let context = self.context;
         let texts = match texts {
             0 => return None,
             1 => format!("1 text in {column:?} was"),

@@ -109,14 +109,12 @@ pub fn json_for_yaml(value: &serde_json::Value) -> String {
             Vec::from_iter(items.iter().map(json_for_yaml)).join(",")
         ),
         (serde_json::Value::Number(_), Some((digits, exponent))) => {
-            let (dot, sign) = (
-                if digits.contains('.') { "" } else { ".0" },
-                if exponent.starts_with(['-', '+']) {
-                    ""
-                } else {
-                    "+"
-                },
-            );
+            let dot = if digits.contains('.') { "" } else { ".0" };
+            let sign = if exponent.starts_with(['-', '+']) {
+                ""
+            } else {
+                "+"
+            };
             format!("{digits}{dot}e{sign}{exponent}")
         }
         _ => text,

@@ -105,7 +105,8 @@ impl QueueRetention {
         let mut ranked: Vec<(u64, f64)> = evaluated.collect();
         ranked.sort_by(|a, b| order(a.1, b.1).then(a.0.cmp(&b.0)));
         // `None` is the group of the checkpoints that have the value of another step.
-        let (mut seen, mut pinned) = (vec![Some(&Group::Infeasible)], Vec::new());
+        let mut seen = vec![Some(&Group::Infeasible)];
+        let mut pinned = Vec::new();
         for (step, _) in ranked {
             let group = self.groups.get(&step);
             if self.keep_best > 0 && !seen.contains(&group) {
@@ -176,7 +177,8 @@ mod tests {
 
     #[test]
     fn the_best_checkpoint_that_may_meet_the_requirements_stays() {
-        let (small, large) = (Some(1.0), Some(9.0));
+        let small = Some(1.0);
+        let large = Some(9.0);
         check(&[small, small, large, large], true, &[1, 3]);
         check(&[large, large, large], true, &[1, 2]);
         check(&[small, None, large, None], true, &[1, 3]);

@@ -66,7 +66,8 @@ impl Candidate {
 
     /// The 95 % confidence interval of the mean, if there are two values.
     pub fn interval(&self) -> Option<(f64, f64)> {
-        let (mean, count) = (self.mean()?, self.values.len());
+        let mean = self.mean()?;
+        let count = self.values.len();
         let error = (self.squares() / (count - 1) as f64 / count as f64).sqrt();
         let margin = LIKELY.quantile(count - 1)? * error;
         Some((mean - margin, mean + margin))

@@ -74,7 +74,8 @@ mod tests {
     /// Every fifth trial was pruned, with a value that would lead to the opposite result. Trial 3 has no value.
     fn rows(count: u32) -> Vec<TrialRow> {
         let row = |number: u32| {
-            let (kind, depth) = (["a", "b"][number as usize % 2], number / 2 % 4 + 1);
+            let kind = ["a", "b"][number as usize % 2];
+            let depth = number / 2 % 4 + 1;
             let lr = 10f64.powi(-(number as i32 / 3 % 4));
             let mut parameters = BTreeMap::from([
                 ("lr".to_owned(), json!(lr)),

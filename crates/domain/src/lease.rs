@@ -199,7 +199,8 @@ impl Work {
         demand: Demand,
         request: LeaseRequest,
     ) -> Result<LeaseReply, LeaseError> {
-        let (holder, is_whole) = (request.holder, request.step == WHOLE);
+        let holder = request.holder;
+        let is_whole = request.step == WHOLE;
         let count = request.parts as usize;
         let parts = self.steps.entry(request.step);
         let parts = parts.or_insert_with(|| vec![Part::Free; count]);

@@ -18,8 +18,10 @@ pub struct UserLimits {
 impl UserLimits {
     /// Why `user` may not run this spec.
     pub fn problems(self, user: &str, spec: &Spec) -> Vec<Problem> {
-        let (resources, mut problems) = (&spec.resources, Vec::new());
-        let (priority, max) = (resources.priority, self.priority_max);
+        let resources = &spec.resources;
+        let mut problems = Vec::new();
+        let priority = resources.priority;
+        let max = self.priority_max;
         if priority > max {
             let text =
                 format!("is {priority}, but the token {user} allows at most {max}: lower it");

@@ -127,8 +127,11 @@ mod tests {
     #[test]
     fn times_are_converted_to_the_clock_of_the_coordinator() {
         let check = |time, sent, expected| {
-            let (key, text, time) = ("loss".to_owned(), String::new(), WallMs(time));
-            let (sweep, number) = (crate::id::SweepId(0), 0);
+            let key = "loss".to_owned();
+            let text = String::new();
+            let time = WallMs(time);
+            let sweep = crate::id::SweepId(0);
+            let number = 0;
             let point = Point {
                 key,
                 step: 1,

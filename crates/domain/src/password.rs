@@ -131,7 +131,8 @@ fn hide_settings(mut text: &str) -> String {
 /// `https://ann:a@b/c@d` is the file `c@d` on the host `b`, unless `a@b/c` was meant as the password. Hides all that may belong to one.
 fn hide_if_ambiguous(url: &str) -> Option<String> {
     let (scheme, text) = url.split_once("://")?;
-    let (authority, (before, after)) = (authority(text), text.rsplit_once('@')?);
+    let authority = authority(text);
+    let (before, after) = text.rsplit_once('@')?;
     let may_have_password = match authority.rsplit_once('@') {
         Some((user, _)) => user.contains(':'),
         None => authority.split_once(':').is_some_and(|(host, _)| {

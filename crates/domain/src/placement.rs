@@ -93,10 +93,12 @@ pub fn decide_starts(
         let places = within_memory(free, memory).into_iter();
         return Ok(places.map(|place| vec![place]).collect());
     }
-    let (mut most, mut in_all) = (0, 0);
+    let mut most = 0;
+    let mut in_all = 0;
     let mut starts: Vec<Vec<Place>> = Vec::new();
     while let Some(best) = free.first() {
-        let (model, first) = (best.model, best.place.first());
+        let model = best.model;
+        let first = best.place.first();
         let is_alike = |other: &Free<'_>| {
             other.model == model && has_same_numerics(cluster, spec, first, other.place.first())
         };
@@ -168,10 +170,14 @@ fn find_free<'a>(
     };
     let by_model =
         has_several_gpus(spec) && !must_mix_models(spec, cluster.workers().map(|w| parts(&w.info)));
-    let (mut free, mut memory) = (Vec::new(), BTreeMap::new());
-    let (mut skip, mut busy, mut lacks_memory) = (Skip::NoWorkers, 0, false);
+    let mut free = Vec::new();
+    let mut memory = BTreeMap::new();
+    let mut skip = Skip::NoWorkers;
+    let mut busy = 0;
+    let mut lacks_memory = false;
     for worker in cluster.workers() {
-        let (info, abilities) = (&worker.info, abilities(worker.id()));
+        let info = &worker.info;
+        let abilities = abilities(worker.id());
         if let Err(why) = check_worker(worker, abilities, spec) {
             skip = skip.and(why);
             continue;
@@ -301,7 +307,8 @@ pub fn must_mix_models<'a, D: AsRef<str> + 'a>(
     workers: impl Iterator<Item = (&'a BTreeMap<String, String>, u64, &'a [D])>,
 ) -> bool {
     let wanted = usize::from(spec.resources.min_workers());
-    let (mut mixed, mut by_model) = (0, BTreeMap::<&str, usize>::new());
+    let mut mixed = 0;
+    let mut by_model = BTreeMap::<&str, usize>::new();
     for (labels, memory, devices) in workers {
         let Ok(members) = check_fit(spec, labels, memory, devices) else {
             continue;
@@ -457,7 +464,8 @@ fn check_worker_fit(
         && let Some(found) = labels.get(PLATFORM)
         && !needed.runs_on(&Platform::parse(found))
     {
-        let (needed, found) = (needed.to_string(), found.clone());
+        let needed = needed.to_string();
+        let found = found.clone();
         return Err(Skip::NoWorkerWithPlatform { needed, found });
     }
     if spec.train.engine == EngineSpec::Torch && !is_yes(TORCH) {
@@ -470,7 +478,8 @@ fn check_worker_fit(
     }
     for (label, value) in &spec.resources.labels {
         if labels.get(label) != Some(value) {
-            let (label, value) = (label.clone(), value.clone());
+            let label = label.clone();
+            let value = value.clone();
             return Err(Skip::NoSlotWithLabel { label, value });
         }
     }

@@ -16,7 +16,8 @@ const NAME_MAX: usize = 64;
 ///
 /// - `is_hidden`: see [`crate::view::hides_program`].
 pub fn obstacle(sweep: &Sweep, trial: &Trial, is_hidden: bool) -> Option<String> {
-    let (spec, program) = (&sweep.spec, sweep.spec.program.as_deref());
+    let spec = &sweep.spec;
+    let program = sweep.spec.program.as_deref();
     let why = if program.is_some_and(|program| program.here.is_some()) {
         "ran in place, so its files are not stored: run its command again in that folder"
     } else if program.is_some_and(|program| program.console) {
@@ -39,7 +40,8 @@ pub fn obstacle(sweep: &Sweep, trial: &Trial, is_hidden: bool) -> Option<String>
 
 /// Why the repeat of a trial may get another value.
 pub fn warning(sweep: &Sweep, trial: &Trial) -> Option<String> {
-    let (label, state) = (sweep.label_of(trial.number), trial.state.name());
+    let label = sweep.label_of(trial.number);
+    let state = trial.state.name();
     let has_ended = matches!(trial.state, TrialState::Completed | TrialState::Failed);
     (!has_ended).then(|| {
         format!("{label} is {state}, but its repeat trains to the end, so their values may differ")

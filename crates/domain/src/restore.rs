@@ -128,7 +128,9 @@ mod tests {
 
     #[test]
     fn a_number_only_comes_back_to_the_fleet_that_gave_it_out() {
-        let (sweep, number, attempt) = (SweepId(3), 17, Attempt(2));
+        let sweep = SweepId(3);
+        let number = 17;
+        let attempt = Attempt(2);
         let trial = TrialId { sweep, number };
         let id = AttemptId { trial, attempt };
         for from in MARKS {

@@ -225,7 +225,8 @@ pub fn checkpoint(
     let trial = cluster.trial(id).ok_or_else(missing)?;
     let sweep = cluster.sweep(id.sweep);
     if let Some(sweep) = sweep.filter(|sweep| sweep.has_dropped_checkpoints(id.number)) {
-        let (trial, sweep) = (sweep.label_of(id.number), sweep.name.clone());
+        let trial = sweep.label_of(id.number);
+        let sweep = sweep.name.clone();
         return Err(SelectError::Dropped { trial, sweep });
     }
     if let Some(sweep) = sweep.filter(|s| s.spec.program.is_some() && trial.checkpoints.is_empty())

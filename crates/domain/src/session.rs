@@ -201,7 +201,8 @@ impl Session {
     }
 
     fn start(&mut self, now: Now, order: Box<StartOrder>) -> Vec<SessionAction> {
-        let (id, number) = (order.id, order.slot);
+        let id = order.id;
+        let number = order.slot;
         let is_repeated = self.status().attempts.contains(&id);
         let Some(slot) = self.slots.get_mut(usize::from(number.0)) else {
             return vec![];

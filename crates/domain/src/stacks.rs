@@ -68,7 +68,8 @@ pub fn describe(processes: &[(&str, &ProcessStack)]) -> String {
 fn heading(worker: &str, process: &ProcessStack) -> String {
     let rank = process.rank.map(|rank| format!("rank {rank}, "));
     let place = (!worker.is_empty()).then(|| format!(" on {worker}"));
-    let (rank, place) = (rank.unwrap_or_default(), place.unwrap_or_default());
+    let rank = rank.unwrap_or_default();
+    let place = place.unwrap_or_default();
     format!(
         "{rank}process {}{place}: {}\n",
         process.pid, process.command
@@ -87,7 +88,8 @@ mod tests {
             command: "python t.py".to_owned(),
             stack: stack.to_owned(),
         };
-        let (reduces, waits) = ("all_reduce\nmain\n", "sleep\nmain");
+        let reduces = "all_reduce\nmain\n";
+        let waits = "sleep\nmain";
         let all = [process(2, reduces), process(1, waits), process(0, reduces)];
         let expected = "\
 rank 0, process 10 on a: python t.py

@@ -146,7 +146,8 @@ pub fn events(sweep: &Sweep) -> Vec<(LogIndex, Event)> {
 
 /// The events of one trial. If values are results on instances, the mean is reported at the end.
 pub(crate) fn trial_events(sweep: &Sweep, trial: &Trial) -> Vec<(LogIndex, u32, Event)> {
-    let (number, averages) = (trial.number, sweep.spec.is_mean_over_instances());
+    let number = trial.number;
+    let averages = sweep.spec.is_mean_over_instances();
     let created = Event::Created {
         number,
         parameters: trial.parameters.clone(),

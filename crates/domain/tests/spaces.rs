@@ -47,7 +47,9 @@ fn trials(model: &str, parameters: &str) -> Vec<(Assignment, Spec)> {
                 parameters.clone(),
                 spec.with_parameters(&parameters).unwrap(),
             ));
-            let (at, value, ending) = (1, f64::from(number * 7 % 5), Ending::Completed);
+            let at = 1;
+            let value = f64::from(number * 7 % 5);
+            let ending = Ending::Completed;
             sampler.observe(&Event::Created { number, parameters });
             sampler.observe(&Event::Observed { number, at, value });
             sampler.observe(&Event::Ended { number, ending });

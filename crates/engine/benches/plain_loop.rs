@@ -57,7 +57,8 @@ impl Model {
             ModelSpec::Cnn {
                 channels, hidden, ..
             } => {
-                let (mut from, mut side) = (1, 28);
+                let mut from = 1;
+                let mut side = 28;
                 let mut convolutions = Vec::new();
                 for to in channels {
                     let config = Conv2dConfig::new([from, *to as usize], [3, 3])
@@ -78,7 +79,8 @@ impl Model {
                 width,
                 ..
             } => {
-                let (layers, heads) = (*layers as usize, *heads as usize);
+                let layers = *layers as usize;
+                let heads = *heads as usize;
                 let width = *width as usize;
                 let encoder = TransformerEncoderConfig::new(width, 4 * width, heads, layers)
                     .with_dropout(0.0)

@@ -40,7 +40,8 @@ const STEPS: [(&str, u64); 3] = [("mlp", 100), ("cnn", 20), ("transformer", 10)]
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let (name, blocks) = (arguments.next(), arguments.next());
+    let name = arguments.next();
+    let blocks = arguments.next();
     if let (Some("stall"), Some(blocks), Some(dir)) = (name.as_deref(), &blocks, arguments.next()) {
         return stall(blocks.parse().unwrap(), dir.as_ref());
     }
@@ -65,7 +66,9 @@ fn main() {
         "the models must have the same size"
     );
     for block in 0..=blocks {
-        let (mut a, mut b, mut c) = (0.0, 0.0, 0.0);
+        let mut a = 0.0;
+        let mut b = 0.0;
+        let mut c = 0.0;
         // The order changes, so that changes in the speed of the machine affect all three.
         for turn in 0..3 {
             match (block + turn) % 3 {

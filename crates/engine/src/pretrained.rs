@@ -148,10 +148,8 @@ pub(crate) fn build(
             model: "pretrained",
             problem: "its files were not uploaded; submit the spec with bonfire run".to_owned(),
         })?;
-    let (features, outputs) = (
-        network.architecture.features() as usize,
-        loss_function.outputs(),
-    );
+    let features = network.architecture.features() as usize;
+    let outputs = loss_function.outputs();
     // With random weights, the first gradients of the body would undo some of what it has learnt.
     let head = LinearConfig::new(features, outputs).with_initializer(Initializer::Zeros);
     let dropout = DropoutConfig::new(model.dropout).init();

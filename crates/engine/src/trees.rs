@@ -77,7 +77,8 @@ impl RoundTrainer for Booster {
         encodings: &[Encoding],
         batches: &mut dyn Iterator<Item = Batch>,
     ) -> Result<BinnedRows, TrainError> {
-        let (inputs, loss) = (self.forest.inputs, &self.info.loss_function);
+        let inputs = self.forest.inputs;
+        let loss = &self.info.loss_function;
         let rows = AllRows::read(inputs, loss, self.method, encodings, batches)?;
         Ok(BinnedRows(Arc::new(rows)))
     }
@@ -164,7 +165,8 @@ impl Trainer for Booster {
         let loss = &self.info.loss_function;
         let rounds = self.forest.trees.len() / learned_outputs(loss).len();
         self.info.evaluate(rounds as u64, next, &mut |batch| {
-            let (rows, checked) = (batch.rows, loss.check(&batch.target, batch.rows));
+            let rows = batch.rows;
+            let checked = loss.check(&batch.target, batch.rows);
             checked.map_err(|problem| TrainError::Batch { rows, problem })?;
             predict(&self.forest, self.training.as_mut(), loss, batch)
         })

@@ -34,7 +34,8 @@ fn with_clipping(mut toy: Toy) -> Toy {
 #[track_caller]
 fn check(toy: Toy, shards: u32) {
     let toy = without_dropout(toy);
-    let (mut cpu, mut gpu) = (toy.build(), on_gpu(&toy));
+    let mut cpu = toy.build();
+    let mut gpu = on_gpu(&toy);
     check_similar(&toy, shards, [&mut *cpu, &mut *gpu], 1e-3);
 }
 
@@ -64,7 +65,9 @@ fn gradients_in_f16_have_at_most_twice_the_error_of_pytorchs_autocast() {
 #[test]
 fn tall_products_in_f16_equal_those_on_the_cpu_and_resume_exactly() {
     let _lock = lock_training();
-    let (activation, dropout, norm) = (Activation::Tanh, 0.0, Norm::None);
+    let activation = Activation::Tanh;
+    let dropout = 0.0;
+    let norm = Norm::None;
     let mlp = ModelSpec::Mlp {
         hidden: vec![40, 36],
         activation,
@@ -186,8 +189,10 @@ fn two_workers_keep_the_weights_that_one_would_have() {
     if let ModelSpec::Mlp { hidden, .. } = &mut toy.spec.model {
         *hidden = vec![256, 128];
     }
-    let (mut alone, mut workers) = (on_gpu(&toy), [on_gpu(&toy), on_gpu(&toy)]);
-    let (parameters, statistics) = (alone.parameters(), alone.statistics());
+    let mut alone = on_gpu(&toy);
+    let mut workers = [on_gpu(&toy), on_gpu(&toy)];
+    let parameters = alone.parameters();
+    let statistics = alone.statistics();
     for step in 0..6 {
         let batch = |shard| (shard, toy.batch(step, shard as usize, SHARDS as usize));
         train_step(&mut *alone, step, (0..SHARDS).map(batch), SHARDS, false).unwrap();
@@ -235,7 +240,8 @@ fn local_updates_are_similar_to_those_on_the_cpu_and_resume_exactly() {
         codec: Codec::F32,
         ..LocalUpdates::default()
     });
-    let (mut cpu, mut gpu) = (toy.build(), on_gpu(&toy));
+    let mut cpu = toy.build();
+    let mut gpu = on_gpu(&toy);
     for number in 0..3 {
         let expected = round(&toy, &mut *cpu, number, true);
         let found = round(&toy, &mut *gpu, number, true);

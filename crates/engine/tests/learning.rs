@@ -72,10 +72,8 @@ fn the_speed_does_not_depend_on_the_engine_and_the_learning_rate() {
 fn check_gradient(toy: &Toy, tensor: &str, index: usize, position: usize) {
     let found = f64::from(gradient_sum(&mut *toy.build(), toy.batch(3, 0, 1)).sum[position]);
     let h = 2e-2f32;
-    let (above, below) = (
-        loss_with(toy, tensor, index, h),
-        loss_with(toy, tensor, index, -h),
-    );
+    let above = loss_with(toy, tensor, index, h);
+    let below = loss_with(toy, tensor, index, -h);
     let expected = (above - below) / (2.0 * f64::from(h));
     let tolerance = 0.01 * expected.abs().max(0.1);
     assert!(
@@ -317,10 +315,8 @@ fn a_decoder_uses_only_earlier_positions() {
         // total = others - ln p, and the probabilities p of the last position add up to 1, so sum exp(-total) = exp(-others).
         -totals.iter().map(|l| (-l).exp()).sum::<f64>().ln()
     };
-    let (first, second) = (
-        other_losses(&mut |t| loss(60, t)),
-        other_losses(&mut |t| loss(61, t)),
-    );
+    let first = other_losses(&mut |t| loss(60, t));
+    let second = other_losses(&mut |t| loss(61, t));
     assert!((first - second).abs() < 1e-4, "{first} {second}");
 }
 

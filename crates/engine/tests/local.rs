@@ -57,7 +57,8 @@ fn every_model_resumes_exactly_between_rounds() {
 fn changes_sent_as_int8_give_the_same_weights() {
     let _lock = lock_training();
     let toy = with_local_updates(mlp(), Codec::Int8);
-    let (mut local, mut distributed) = (toy.build(), toy.build());
+    let mut local = toy.build();
+    let mut distributed = toy.build();
     for n in 0..3 {
         let expected = round(&toy, &mut *local, n);
         let mut tree = Tree::new(SHARDS).unwrap();

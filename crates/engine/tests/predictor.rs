@@ -76,7 +76,8 @@ fn single_rows_get_the_same_predictions_as_large_batches() {
 #[test]
 fn many_long_texts_are_predicted_in_parts() {
     let _lock = lock_training();
-    let (input, output) = (InputShape::Bytes { context: 1_024 }, classes(2));
+    let input = InputShape::Bytes { context: 1_024 };
+    let output = classes(2);
     let model = ModelSpec::Transformer {
         layers: 1,
         heads: 1,
@@ -107,7 +108,8 @@ fn many_long_texts_are_predicted_in_parts() {
 #[test]
 fn texts_are_continued_byte_by_byte() {
     let _lock = lock_training();
-    let (input, output) = (InputShape::Bytes { context: 4 }, OutputShape::NextByte);
+    let input = InputShape::Bytes { context: 4 };
+    let output = OutputShape::NextByte;
     let model = ModelSpec::Transformer {
         layers: 1,
         heads: 2,

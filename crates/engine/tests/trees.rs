@@ -52,9 +52,11 @@ fn rows(mut seed: u64, rows: usize, classes: usize) -> Batch {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (seed >> 40) as f32 / (1 << 24) as f32
     };
-    let (mut values, mut counts) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut counts = Vec::new();
     for _ in 0..rows {
-        let (size, is_missing) = (draw(), draw() < 0.3);
+        let size = draw();
+        let is_missing = draw() < 0.3;
         let town = (draw() * TOWNS as f32) as usize;
         values.extend([size, if is_missing { f32::NAN } else { draw() }, draw()]);
         values.push(town as f32);
@@ -150,7 +152,8 @@ fn resuming_on_other_threads_gives_the_same_trees() {
                 .unwrap();
             pool.install(|| train(&spec, classes, count, from, rounds).save().unwrap())
         };
-        let (whole, half) = (on_threads(1, None, 0..8), on_threads(2, None, 0..4));
+        let whole = on_threads(1, None, 0..8);
+        let half = on_threads(2, None, 0..4);
         assert!(
             half != whole && on_threads(3, Some(&half), 4..8) == whole,
             "{settings}"

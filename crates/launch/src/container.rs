@@ -214,7 +214,8 @@ impl Container<'_> {
         for (path, is_writable) in &self.mounts {
             let source = self.engine.source_of(path).unwrap_or_else(|| path.clone());
             let quoted = |path: &Path| path.display().to_string().replace('"', "\"\"");
-            let (source, path) = (quoted(&source), quoted(path));
+            let source = quoted(&source);
+            let path = quoted(path);
             let access = if *is_writable { "" } else { ",ro" };
             command.arg(format!(
                 "--mount=type=bind,\"source={source}\",\"destination={path}\"{access}"

@@ -38,17 +38,16 @@ impl ParameterFile {
         if read.map_err(|error| format!("cannot be read: {error}"))? as u64 == BYTES_MAX {
             return Err(format!("has more than {} MiB", BYTES_MAX >> 20));
         }
-        let (mut places, mut open) = (BTreeMap::new(), Vec::<Open>::new());
+        let mut places = BTreeMap::new();
+        let mut open = Vec::<Open>::new();
         for event in Parser::new_from_str(&text) {
             let (event, span) =
                 event.map_err(|error| format!("is neither YAML nor JSON: {error}"))?;
             let range = span.byte_range().unwrap_or_default();
             let (place, key) = match &event {
                 Event::MappingStart(style, ..) | Event::SequenceStart(style, ..) => {
-                    let (is_map, start) = (
-                        matches!(event, Event::MappingStart(..)),
-                        (*style == StructureStyle::Flow).then_some(range.start),
-                    );
+                    let is_map = matches!(event, Event::MappingStart(..));
+                    let start = (*style == StructureStyle::Flow).then_some(range.start);
                     open.push(Open {
                         is_map,
                         start,
@@ -115,7 +114,8 @@ impl ParameterFile {
                 .filter_map(|(key, value)| Some((self.places.get(key)?, key, value))),
         );
         changes.sort_by_key(|(place, ..)| place.start);
-        let (mut text, mut end) = (String::new(), 0);
+        let mut text = String::new();
+        let mut end = 0;
         for (place, key, value) in changes {
             text += self
                 .text

@@ -123,7 +123,8 @@ pub(crate) fn put(
 ) -> Result<WriteResult, RunsError> {
     let sql = "INSERT OR REPLACE INTO features VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
     let mut statement = connection.prepare_cached(sql)?;
-    let (view, version) = (&write.view, &write.version);
+    let view = &write.view;
+    let version = &write.version;
     for row in &write.rows {
         let json = Value::Object(row.features.clone()).to_string();
         statement.execute((view, &row.entity, row.since, version, row.expires, json))?;
@@ -147,7 +148,8 @@ mod tests {
         let connection = Connection::open_in_memory().unwrap();
         let sources = r#"CREATE TABLE sources (name TEXT PRIMARY KEY, json TEXT);
                          INSERT INTO sources VALUES ('v', '{"view": {"entity": "id"}}')"#;
-        let (old, new) = (include_str!("schema-3.sql"), include_str!("schema-4.sql"));
+        let old = include_str!("schema-3.sql");
+        let new = include_str!("schema-4.sql");
         for sql in [sources, old, rows, new] {
             connection.execute_batch(sql).unwrap();
         }

@@ -80,7 +80,8 @@ pub fn garbage(
                AND id NOT IN (SELECT experiment FROM logged_models WHERE id NOT IN (SELECT value FROM json_each(?3))) \
                ORDER BY id";
     let mut statement = connection.prepare(sql)?;
-    let (runs, models) = (json!(found.runs), json!(found.models));
+    let runs = json!(found.runs);
+    let models = json!(found.models);
     let arguments = (before, runs.to_string(), models.to_string());
     let experiments = statement.query_map(arguments, |row| row.get(0))?;
     found.experiments = experiments.collect::<Result<_, _>>()?;

@@ -44,7 +44,8 @@ pub fn logged_model(connection: &Connection, id: impl ToSql) -> Result<LoggedMod
     let sql = "SELECT id, experiment, name, run, kind, status, created, updated \
                FROM logged_models WHERE id = ?1 AND deleted IS NULL";
     let found = query_one(connection, sql, [id], |row| {
-        let (id, experiment): (String, i64) = (row.get(0)?, row.get(1)?);
+        let id: String = row.get(0)?;
+        let experiment: i64 = row.get(1)?;
         let tags: Vec<Pair> = pairs(connection, "logged_model_tags", &id)?;
         let params: Vec<Pair> = pairs(connection, "logged_model_parameters", &id)?;
         let status: String = row.get(5)?;
@@ -114,7 +115,8 @@ pub(crate) fn put_metrics(
         let Some(model) = &metric.model_id else {
             continue;
         };
-        let (dataset, digest) = (&metric.dataset_name, &metric.dataset_digest);
+        let dataset = &metric.dataset_name;
+        let digest = &metric.dataset_digest;
         for text in [dataset, digest].into_iter().flatten() {
             check::length(
                 "the name or digest of the dataset",
@@ -123,7 +125,9 @@ pub(crate) fn put_metrics(
             )?;
         }
         let value = (!metric.value.is_nan()).then_some(metric.value);
-        let (key, step, time) = (&metric.key, metric.step, metric.time);
+        let key = &metric.key;
+        let step = metric.step;
+        let time = metric.time;
         let row = (model, run, key, step, time, dataset, digest, value);
         connection.prepare_cached(sql)?.execute(row)?;
     }
@@ -152,7 +156,8 @@ pub(crate) fn apply(connection: &Connection, write: LoggedWrite) -> Result<(), R
             let mut history: Vec<Value> =
                 query_json(connection, sql, (number, HISTORY))?.unwrap_or_default();
             history.push(history_entry(&json)?);
-            let (key, value) = (HISTORY.to_owned(), json!(history).to_string());
+            let key = HISTORY.to_owned();
+            let value = json!(history).to_string();
             let tags = [Pair { key, value }];
             put_tags(connection, "run_tags", number, &tags, check::MODEL_TAG_MAX)
         }

@@ -226,7 +226,8 @@ const RUN: &str =
 
 /// Reads the columns of [`RUN`]: a run, and its number in the database.
 fn info(row: &Row<'_>) -> rusqlite::Result<(RunInfo, i64)> {
-    let (id, experiment): (String, i64) = (row.get(0)?, row.get(2)?);
+    let id: String = row.get(0)?;
+    let experiment: i64 = row.get(2)?;
     let info = RunInfo {
         run_uuid: id.clone(),
         run_name: row.get(1)?,

@@ -243,7 +243,8 @@ pub(crate) fn version_by_number(
                FROM versions WHERE number = ?1";
     let mut statement = connection.prepare_cached(sql)?;
     Ok(statement.query_row([number], |row| {
-        let (name, version): (String, i64) = (row.get(0)?, row.get(1)?);
+        let name: String = row.get(0)?;
+        let version: i64 = row.get(1)?;
         let mut aliases = connection
             .prepare_cached("SELECT alias FROM aliases WHERE model = ?1 AND version = ?2")?;
         let aliases = aliases.query_map((&name, version), |row| row.get(0))?;

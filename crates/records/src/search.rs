@@ -146,7 +146,8 @@ impl Query {
         field: &Field,
         dataset: Option<&DatasetFilter>,
     ) -> Result<String, RunsError> {
-        let (table, id) = (self.key_value_table(field)?, self.table.id);
+        let table = self.key_value_table(field)?;
+        let id = self.table.id;
         self.parameters.push(field.key.clone().into());
         let source = format!("FROM {table} o WHERE o.owner = {id} AND o.key = ?");
         if table != MODEL_METRICS {
@@ -334,10 +335,8 @@ impl Query {
                 continue;
             }
             let dataset = search.order_datasets.get(at).and_then(Option::as_ref);
-            let (first, second) = (
-                self.value_source(&field, dataset)?,
-                self.value_source(&field, dataset)?,
-            );
+            let first = self.value_source(&field, dataset)?;
+            let second = self.value_source(&field, dataset)?;
             let value = match self.is_numeric_parameter(&field) {
                 true => format!("iif({IS_NUMBER}, CAST(o.value AS REAL), o.value)"),
                 false => "o.value".to_owned(),
@@ -384,7 +383,8 @@ impl Query {
         };
         self.filter(&search.filter)?;
         let order = self.order(search)?;
-        let (id, source) = (self.table.id, self.source()?);
+        let id = self.table.id;
+        let source = self.source()?;
         let sql = format!(
             "SELECT {id} {source} ORDER BY {order} LIMIT {} OFFSET {from}",
             limit + 1

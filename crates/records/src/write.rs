@@ -216,7 +216,8 @@ fn apply(connection: &Connection, write: Write) -> Result<WriteResult, RunsError
             read::experiment(connection, id)?;
             match value {
                 Some(value) => {
-                    let (tags, max) = ([Pair { key, value }], check::EXPERIMENT_TAG_MAX);
+                    let tags = [Pair { key, value }];
+                    let max = check::EXPERIMENT_TAG_MAX;
                     put_tags(connection, "experiment_tags", id, &tags, max)?;
                 }
                 None => {

@@ -59,7 +59,8 @@ fn search(filter: &str, order: &[&str]) -> Search {
 }
 
 fn dataset(name: &str, digest: Option<&str>) -> DatasetFilter {
-    let (name, digest) = (name.to_owned(), digest.map(str::to_owned));
+    let name = name.to_owned();
+    let digest = digest.map(str::to_owned);
     DatasetFilter { name, digest }
 }
 

@@ -288,7 +288,9 @@ fn prompts_are_only_found_if_the_filter_asks_for_them() {
     let log = Log::new();
     let is_prompt = [("mlflow.prompt.is_prompt", "true")];
     for (name, tags) in [("model", &[][..]), ("prompt", &is_prompt[..])] {
-        let (name, description, tags) = (name.to_owned(), String::new(), pairs(tags));
+        let name = name.to_owned();
+        let description = String::new();
+        let tags = pairs(tags);
         let create = ModelWrite::Create {
             name: name.clone(),
             description: description.clone(),

@@ -196,7 +196,9 @@ struct Setting {
 /// The regret after each budget.
 fn run(task: &Task, setting: &Setting, seed: u64) -> Vec<f64> {
     let median = median(task);
-    let (min, max, eta) = (1, MAX, 3);
+    let min = 1;
+    let max = MAX;
+    let eta = 3;
     let kind = match setting.scheduler {
         "auto" => SchedulerKind::Auto { min, max },
         "asha" => SchedulerKind::Asha { min, max, eta },
@@ -209,7 +211,8 @@ fn run(task: &Task, setting: &Setting, seed: u64) -> Vec<f64> {
     let mut sampler = sampler.with_scheduler(&scheduler).unwrap();
     let mut points: BTreeMap<u32, (Assignment, u64)> = BTreeMap::new();
     let mut running: BinaryHeap<Reverse<(u64, u32, u64)>> = BinaryHeap::new();
-    let (mut clock, mut used) = (0, 0);
+    let mut clock = 0;
+    let mut used = 0;
     let mut best = f64::INFINITY;
     let mut best_observed = f64::INFINITY;
     let mut regrets = Vec::new();

@@ -62,7 +62,8 @@ impl Curves {
     ///
     /// Returns the highest rung that the trial has reached with this value, if it has reached a new one.
     pub(crate) fn observe(&mut self, event: &Event) -> Option<usize> {
-        let (number, (at, rank)) = (event.number(), event.rank(self.goal)?);
+        let number = event.number();
+        let (at, rank) = event.rank(self.goal)?;
         let is_infinite = Goal::Minimize.value(rank).is_infinite();
         let rank = if is_infinite { u64::MAX } else { rank };
         if self.trials.get(&number).is_some_and(|old| at <= old.last) {
@@ -162,7 +163,8 @@ mod tests {
     fn only_the_newest_trials_of_a_rung_are_used() {
         let mut curves = Curves::new(Goal::Minimize, vec![2, 5]);
         for number in 0..200 {
-            let (at, value) = (2, 1.0);
+            let at = 2;
+            let value = 1.0;
             let reached = curves.observe(&Event::Observed { number, at, value });
             assert_eq!(reached, Some(0));
         }

@@ -131,10 +131,8 @@ impl Regression {
         let a = sum(&|s| loss(s) * loss(s)) + PENALTY_OF_LOSS * spread * spread;
         let b = sum(&|s| loss(s) * gain(s));
         let c = sum(&|s| gain(s) * gain(s)) + PENALTY_OF_GAIN * spread * spread;
-        let (p, q) = (
-            sum(&|s| loss(s) * further(s)),
-            sum(&|s| gain(s) * further(s)),
-        );
+        let p = sum(&|s| loss(s) * further(s));
+        let q = sum(&|s| gain(s) * further(s));
         // A worse loss may be made up entirely, but never counts as an advantage. A recent gain never counts against a trial.
         let by_loss = finite_or((c * p - b * q) / (a * c - b * b), 0.0).clamp(0.0, 1.0);
         let by_gain = finite_or((q - b * by_loss) / c, 0.0).max(-GAIN_REPEATED);
@@ -190,7 +188,8 @@ mod tests {
     /// 36 trials with the losses 10 to 15 and the gains 0 to 5 on the first rung, and the loss `end(loss, gain)` on the last.
     fn trials(end: impl Fn(f64, f64) -> f64) -> impl Iterator<Item = [f64; 3]> {
         (0..36).map(move |i| {
-            let (loss, gain) = (f64::from(10 + i % 6), f64::from(i / 6));
+            let loss = f64::from(10 + i % 6);
+            let gain = f64::from(i / 6);
             [loss + gain, loss, end(loss, gain)]
         })
     }
@@ -221,7 +220,8 @@ mod tests {
     #[test]
     fn the_last_rung_needs_no_forecast() {
         let forecast = fitted(trials(|loss, _| loss - 1.0));
-        let (loss, gain) = (3.0, 2.0);
+        let loss = 3.0;
+        let gain = 2.0;
         assert_eq!(forecast.loss(1, Progress { loss, gain }), 3.0);
         assert_eq!(forecast.deviation(1), 0.0);
     }
@@ -237,7 +237,8 @@ mod tests {
     fn forecasts_are_finite_for_huge_and_for_equal_losses() {
         let huge = [[f64::MAX, 0.0, -f64::MAX], [f64::MAX, f64::MAX, 1.0]];
         for forecast in [fitted(huge), fitted([[1.0; 3]; 4]), fitted([])] {
-            let (loss, gain) = (-f64::MAX, f64::INFINITY);
+            let loss = -f64::MAX;
+            let gain = f64::INFINITY;
             assert_eq!(forecast.loss(0, Progress { loss, gain }), loss);
             assert!(forecast.deviation(0).is_finite() && forecast.measured_error(0).is_finite());
         }

@@ -161,7 +161,8 @@ mod tests {
         let point = |i: u32| {
             let radius = 1.0 + f64::from(i % 100);
             let share = f64::from(i / 100) / f64::from(count / 100 - 1);
-            let (x, y) = (1.0 - share * share, share * share);
+            let x = 1.0 - share * share;
+            let y = share * share;
             [radius * (x - 1.0), radius * (y - 1.0), -radius]
         };
         let points: Vec<[f64; 3]> = (0..count).map(point).collect();

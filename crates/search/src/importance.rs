@@ -86,7 +86,8 @@ pub fn importance(
             usable.push((point, goal.loss(*value)));
         }
     }
-    let (found, min) = (usable.len(), IMPORTANCE_TRIALS_MIN);
+    let found = usable.len();
+    let min = IMPORTANCE_TRIALS_MIN;
     if space.parameters().is_empty() {
         return Err(ImportanceError::NoParameters);
     }

@@ -232,7 +232,8 @@ impl Sampler {
     /// # Errors
     /// [`SamplerError::NeedsSeveralObjectives`], [`SamplerError::SingleObjectiveOnly`] and [`SamplerError::TooManyObjectives`].
     pub fn with_objectives(self, goals: &[Goal]) -> Result<Sampler, SamplerError> {
-        let (objectives, max) = (goals.len(), OBJECTIVES_MAX);
+        let objectives = goals.len();
+        let max = OBJECTIVES_MAX;
         match (objectives, self.kind) {
             (0 | 1, SamplerKind::Nsga2) => return Err(SamplerError::NeedsSeveralObjectives),
             (0 | 1, _) => return Ok(self),
@@ -258,7 +259,8 @@ impl Sampler {
     /// [`SamplerError::NoAllowedPoint`] and [`SamplerError::NoAllowedPointFound`] if no allowed point was found, and
     /// [`SamplerError::ConstrainedGridTooLarge`].
     pub fn requiring(mut self, require: Requirements) -> Result<Sampler, SamplerError> {
-        let (kind, seed) = (self.kind, self.seed);
+        let kind = self.kind;
+        let seed = self.seed;
         self.allowed = Allowed::new(require, kind, &self.space, seed, &mut self.tried)?;
         Ok(self)
     }
@@ -305,7 +307,8 @@ impl Sampler {
         {
             curves.observe(event);
         }
-        let (goal, uses_cmaes) = (self.goal, self.uses_cmaes());
+        let goal = self.goal;
+        let uses_cmaes = self.uses_cmaes();
         let (number, has_value) = match event {
             Event::Created { .. } => return,
             Event::Observed { number, at, value } => {

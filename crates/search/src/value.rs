@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn numbers_compare_by_value_across_kinds() {
-        let (int, real) = (Value::Int, Value::Real);
+        let int = Value::Int;
+        let real = Value::Real;
         check(int(1), real(1.0), Ordering::Equal);
         check(int(0), real(-0.0), Ordering::Equal);
         check(int(1), real(1.5), Ordering::Less);

@@ -55,7 +55,9 @@ pub(crate) fn volume(points: &[Losses], reference: &Losses) -> f64 {
         top: reference[1],
     };
     // The volume is cut into slices at the last objective of each point. `area` is that of the current slice, which begins at `from`.
-    let (mut sum, mut area, mut from) = (0.0, 0.0, reference[2]);
+    let mut sum = 0.0;
+    let mut area = 0.0;
+    let mut from = reference[2];
     for [x, y, z] in inside {
         if area > 0.0 {
             sum += area * (z - from);
@@ -98,7 +100,9 @@ impl Stairs {
             Some(step) if step.0 == x => next - 1,
             _ => next,
         };
-        let (mut gain, mut left, mut end) = (0.0, x, next);
+        let mut gain = 0.0;
+        let mut left = x;
+        let mut end = next;
         loop {
             let step = self.steps.get(end).copied();
             let right = step.map_or(self.right, |step| step.0);

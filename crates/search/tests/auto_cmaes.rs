@@ -27,14 +27,16 @@ fn space() -> Space {
 fn rosenbrock(point: &Assignment) -> f64 {
     let x: Vec<f64> = point.values().filter_map(Value::as_f64).collect();
     let valley = |pair: &[f64]| {
-        let (a, b) = (pair[1] - pair[0] * pair[0], 1.0 - pair[0]);
+        let a = pair[1] - pair[0] * pair[0];
+        let b = 1.0 - pair[0];
         100.0 * a * a + b * b
     };
     x.windows(2).map(valley).sum()
 }
 
 fn results(number: u32, value: f64) -> [Event; 2] {
-    let (at, ending) = (1, Ending::Completed);
+    let at = 1;
+    let ending = Ending::Completed;
     [
         Event::Observed { number, at, value },
         Event::Ended { number, ending },
@@ -91,7 +93,8 @@ fn it_finds_better_values_than_tpe() {
         found.sort_by(f64::total_cmp);
         found[1]
     };
-    let (auto, tpe) = (median(SamplerKind::Auto), median(SamplerKind::Tpe));
+    let auto = median(SamplerKind::Auto);
+    let tpe = median(SamplerKind::Tpe);
     assert!(auto < 0.1 * tpe, "{auto} and {tpe}");
 }
 

@@ -112,7 +112,9 @@ fn mean(kind: SchedulerKind, sampler: SamplerKind, trainings: u64) -> f64 {
 /// random points, but then improves little.
 #[test]
 fn bohb_is_better_than_tpe_and_than_hyperband() {
-    let (min, max, eta) = (MIN, MAX, 3);
+    let min = MIN;
+    let max = MAX;
+    let eta = 3;
     let bohb = SchedulerKind::Bohb { min, max, eta };
     let hyperband = SchedulerKind::Hyperband { min, max, eta };
     let none = SchedulerKind::None;

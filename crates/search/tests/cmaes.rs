@@ -65,7 +65,8 @@ fn trials(
         if value <= 1e-9 {
             return Some(number + 1);
         }
-        let (at, ending) = (1, Ending::Completed);
+        let at = 1;
+        let ending = Ending::Completed;
         sampler.observe(&Event::Observed { number, at, value });
         sampler.observe(&Event::Ended { number, ending });
     }
@@ -98,7 +99,8 @@ fn ellipsoid(x: &[f64]) -> f64 {
 
 fn rosenbrock(x: &[f64]) -> f64 {
     let valley = |pair: &[f64]| {
-        let (a, b) = (pair[1] - pair[0] * pair[0], 1.0 - pair[0]);
+        let a = pair[1] - pair[0] * pair[0];
+        let b = 1.0 - pair[0];
         100.0 * a * a + b * b
     };
     x.windows(2).map(valley).sum()
@@ -211,7 +213,8 @@ fn value_after_noisy_search(function: Function) -> f64 {
             let value = function(&x);
             last += if number < 1_800 { 0.0 } else { value / 200.0 };
             sampler.observe(&Event::Created { number, parameters });
-            let (at, ending) = (1, Ending::Completed);
+            let at = 1;
+            let ending = Ending::Completed;
             let value = value + 3.0 * noise(seed, number);
             sampler.observe(&Event::Observed { number, at, value });
             sampler.observe(&Event::Ended { number, ending });

@@ -66,7 +66,9 @@ fn values(
         let values = functions(&x);
         found.push(values);
         sampler.observe(&Event::Created { number, parameters });
-        let (at, ending, values) = (1, Ending::Completed, values.to_vec());
+        let at = 1;
+        let ending = Ending::Completed;
+        let values = values.to_vec();
         sampler.observe(&Event::ObservedAll { number, at, values });
         sampler.observe(&Event::Ended { number, ending });
     }
@@ -97,7 +99,8 @@ fn nsga2_finds_the_front_of_zdt1() {
         let [x, y] = found[*i];
         let distance = |k: u32| {
             let to = f64::from(k) / 499.0;
-            let (dx, dy) = (x - to, y - (1.0 - libm::sqrt(to)));
+            let dx = x - to;
+            let dy = y - (1.0 - libm::sqrt(to));
             libm::sqrt(dx * dx + dy * dy)
         };
         (0..500).map(distance).fold(f64::INFINITY, f64::min)

@@ -42,7 +42,8 @@ fn check_region(parameters: usize, trials: u32, side: f64) {
             1.0 + f64::from(number * 7 % 10)
         };
         sampler.observe(&Event::Created { number, parameters });
-        let (at, ending) = (1, Ending::Completed);
+        let at = 1;
+        let ending = Ending::Completed;
         sampler.observe(&Event::Observed { number, at, value });
         sampler.observe(&Event::Ended { number, ending });
     }
@@ -72,7 +73,9 @@ fn after_many_trials_few_parameters_are_searched_around_the_best_trial() {
 /// Searches the minimum of a parabola at 0.3, with one slot and rungs after 1, 3 and 9 units. Returns how many of the later trials are near
 /// the opposite end of the range.
 fn at_the_far_end(kind: SamplerKind, seed: u64) -> usize {
-    let (min, max, eta) = (1, 9, 3);
+    let min = 1;
+    let max = 9;
+    let eta = 3;
     let asha = SchedulerKind::Asha { min, max, eta };
     let mut scheduler = Scheduler::new(asha, Goal::Minimize, max).unwrap();
     let sampler = Sampler::new(kind, reals(1), Goal::Minimize, seed).unwrap();

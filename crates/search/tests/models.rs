@@ -46,7 +46,8 @@ fn best(
         let value = value(&parameters);
         best = best.min(value);
         sampler.observe(&Event::Created { number, parameters });
-        let (at, ending) = (1, Ending::Completed);
+        let at = 1;
+        let ending = Ending::Completed;
         sampler.observe(&Event::Observed { number, at, value });
         sampler.observe(&Event::Ended { number, ending });
     }

@@ -37,7 +37,8 @@ fn number(point: &Assignment, name: &str) -> f64 {
 }
 
 fn tell(sampler: &mut Sampler, number: u32, parameters: Assignment, value: f64) {
-    let (at, ending) = (1, Ending::Completed);
+    let at = 1;
+    let ending = Ending::Completed;
     sampler.observe(&Event::Created { number, parameters });
     sampler.observe(&Event::Observed { number, at, value });
     sampler.observe(&Event::Ended { number, ending });

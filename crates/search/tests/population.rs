@@ -79,7 +79,8 @@ impl<T: Task> Run<T> {
             restarts: false,
         };
         for h in first {
-            let (number, parameters) = (run.next, point(*h));
+            let number = run.next;
+            let parameters = point(*h);
             run.saved.insert((number, 0), [0.9, 0.9]);
             run.parameters.insert(number, parameters.clone());
             run.tell(&Event::Created { number, parameters });
@@ -130,7 +131,8 @@ impl<T: Task> Run<T> {
                 self.running.push((next.number, from));
             }
             SlotAction::Exploit(Exploit { number, parent, at }) => {
-                let (kind, fork) = (self.scheduler.kind(), self.next);
+                let kind = self.scheduler.kind();
+                let fork = self.next;
                 let old = &self.parameters[&parent];
                 let fork_parameters =
                     explore(kind, &self.space, |_| false, old, self.seed, fork).unwrap();
@@ -236,7 +238,8 @@ proptest! {
             run.restarts = restarts;
             run.train(slots)
         };
-        let (without_restarts, with_restarts) = (run(false), run(true));
+        let without_restarts = run(false);
+        let with_restarts = run(true);
         prop_assert_eq!(without_restarts.log, with_restarts.log);
         prop_assert_eq!(without_restarts.scheduler, with_restarts.scheduler);
     }
@@ -263,7 +266,8 @@ proptest! {
         };
         let mut mixed: Vec<u32> = (0..members).collect();
         mixed.sort_by_key(|number| u64::from(*number).wrapping_add(1).wrapping_mul(order | 1));
-        let (plain, mixed) = (observed(&(0..members).collect::<Vec<_>>()), observed(&mixed));
+        let plain = observed(&(0..members).collect::<Vec<_>>());
+        let mixed = observed(&mixed);
         prop_assert_eq!(&plain, &mixed);
         let turn = plain.slot_action(seed, members, may_fork);
         prop_assert!(turn.is_some());

@@ -86,7 +86,8 @@ fn bowl(x: &[f64]) -> f64 {
 }
 
 fn branin(x: &[f64]) -> f64 {
-    let (x, y) = (15.0 * x[0] - 5.0, 15.0 * x[1]);
+    let y = 15.0 * x[1];
+    let x = 15.0 * x[0] - 5.0;
     let pi = TAU / 2.0;
     let bend = y - 5.1 / (4.0 * pi * pi) * x * x + 5.0 / pi * x - 6.0;
     bend * bend + 10.0 * (1.0 - 1.0 / (8.0 * pi)) * libm::cos(x) + 10.0
@@ -150,7 +151,8 @@ impl Task {
     /// The number of results within their interval, and of all results.
     fn count_held(&self, goal: Goal, seed: u64) -> (u32, u32) {
         let mut sampler = Sampler::new(SamplerKind::Auto, self.space(), goal, seed).unwrap();
-        let (mut held, mut all) = (0, 0);
+        let mut held = 0;
+        let mut all = 0;
         for number in 0..TRIALS {
             let expected = match number >= PREDICTED_FROM && number % 3 == 0 {
                 true => sampler.explain(&sampler, number, 1).0[0].expected,
@@ -169,7 +171,8 @@ impl Task {
                 all += 1;
                 held += u32::from((expected.low..=expected.high).contains(&value));
             }
-            let (at, ending) = (1, Ending::Completed);
+            let at = 1;
+            let ending = Ending::Completed;
             sampler.observe(&Event::Created { number, parameters });
             sampler.observe(&Event::Observed { number, at, value });
             sampler.observe(&Event::Ended { number, ending });
@@ -181,7 +184,8 @@ impl Task {
 /// The interval should contain 90 %.
 #[test]
 fn about_90_percent_of_the_results_are_in_their_interval() {
-    let (mut held, mut all) = (0, 0);
+    let mut held = 0;
+    let mut all = 0;
     let mut shares = Vec::new();
     for task in &TASKS {
         let runs = (1..=6).map(|seed| {

@@ -229,7 +229,9 @@ fn check_on_rungs(kind: SamplerKind, scheduler: SchedulerKind, count: u32, expec
 
 #[test]
 fn tpe_with_asha() {
-    let (min, max, eta) = (1, 9, 3);
+    let min = 1;
+    let max = 9;
+    let eta = 3;
     check_on_rungs(
         SamplerKind::Tpe,
         SchedulerKind::Asha { min, max, eta },
@@ -240,7 +242,9 @@ fn tpe_with_asha() {
 
 #[test]
 fn auto_with_hyperband() {
-    let (min, max, eta) = (1, 9, 3);
+    let min = 1;
+    let max = 9;
+    let eta = 3;
     check_on_rungs(
         SamplerKind::Auto,
         SchedulerKind::Hyperband { min, max, eta },
@@ -251,7 +255,9 @@ fn auto_with_hyperband() {
 
 #[test]
 fn bohb() {
-    let (min, max, eta) = (1, 9, 3);
+    let min = 1;
+    let max = 9;
+    let eta = 3;
     check_on_rungs(
         SamplerKind::Auto,
         SchedulerKind::Bohb { min, max, eta },
@@ -279,7 +285,10 @@ fn check_objectives(kind: SamplerKind, objectives: usize, count: u32, expected: 
         writeln!(found, "{number} {} -> {values:?}", line(&parameters)).unwrap();
         sampler.observe(&Event::Created { number, parameters });
         if number % 11 == 10 {
-            let (at, value, violation, before) = (1, values[0], f64::from(number), false);
+            let at = 1;
+            let value = values[0];
+            let violation = f64::from(number);
+            let before = false;
             sampler.observe(&Event::Violated {
                 number,
                 at,

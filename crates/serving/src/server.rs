@@ -148,7 +148,8 @@ async fn check_and_count(State(server): State<Server>, request: Request, next: N
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
     }
-    let (status, time) = (response.status(), start.elapsed());
+    let status = response.status();
+    let time = start.elapsed();
     server.counts.count(status, time);
     server.traces.record(&headers, &name, status, time);
     response

@@ -99,7 +99,8 @@ const URGENT_WAIT_MS_MAX: u64 = 3_000;
 /// Checks that a sweep keeps its limit of parallel trials, and that no trial starves: an urgent one soon gets a slot, and one that is
 /// interrupted again and again gets further in between.
 fn check_slots(world: &World<'_>, sweep: &Sweep) -> Result<(), String> {
-    let (name, running) = (&sweep.name, sweep.running().len());
+    let name = &sweep.name;
+    let running = sweep.running().len();
     if sweep
         .spec
         .parallel_max()
@@ -172,7 +173,9 @@ pub(crate) fn check_at_end(world: &mut World<'_>) -> Result<(), String> {
             }
         };
         if !is_complete {
-            let (name, trials, counts) = (&sweep.name, sweep.next, sweep.counts());
+            let name = &sweep.name;
+            let trials = sweep.next;
+            let counts = sweep.counts();
             return Err(format!("{name} ended with {trials} trials: {counts:?}"));
         }
         let is_pruned = |number: &u32| {
@@ -190,7 +193,8 @@ pub(crate) fn check_at_end(world: &mut World<'_>) -> Result<(), String> {
             SchedulerKind::Median { .. } | SchedulerKind::Plateau { .. }
         );
         for trial in sweep.trials() {
-            let (epochs, budget) = (trial.epochs(), sweep.spec.budget());
+            let epochs = trial.epochs();
+            let budget = sweep.spec.budget();
             // Trials may end early with a reason: the plateau rule completes them, and the median rule stops them. A trial that trained
             // ahead of its promotion (`cluster/early.rs`) is pruned if its turn does not come. If its worker died after the last value,
             // such a trial has all its epochs.
@@ -198,7 +202,8 @@ pub(crate) fn check_at_end(world: &mut World<'_>) -> Result<(), String> {
                 trial.state == TrialState::Pruned && trial.reason == Some(Reason::NotItsTurn);
             let has_ended_early = (ends_trials_early && trial.reason.is_some()) || recalled;
             if (trial.state == TrialState::Completed) != (epochs == budget) && !has_ended_early {
-                let (number, state) = (trial.number, trial.state);
+                let number = trial.number;
+                let state = trial.state;
                 let reason = trial.reason.as_deref().unwrap_or("no reason");
                 return Err(format!(
                     "{}/{number} is {state:?} after {epochs} of {budget} epochs: {reason}",
@@ -210,7 +215,8 @@ pub(crate) fn check_at_end(world: &mut World<'_>) -> Result<(), String> {
         let forks = sweep.trials().iter().filter(|t| t.parent.is_some()).count();
         world.report.forks += forks as u32;
     }
-    let (attempts, trials) = (world.report.attempts, world.report.trials);
+    let attempts = world.report.attempts;
+    let trials = world.report.trials;
     if world.scenario.forbids_retries() && attempts != trials {
         return Err(format!(
             "without faults of workers, each trial needs one attempt: {trials} trials took {attempts}"
@@ -301,7 +307,8 @@ fn fork_parameters(sweep: &Sweep, trial: &Trial) -> Result<Option<Assignment>, S
             "{label} was forked at epoch {epoch}, which its parent never reached"
         ));
     }
-    let (kind, space) = (search.scheduler, &search.space);
+    let kind = search.scheduler;
+    let space = &search.space;
     let parameters = explore(
         kind,
         space,

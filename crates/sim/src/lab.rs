@@ -167,8 +167,10 @@ impl Lab<'_> {
     }
 
     fn start(&mut self, order: &StartOrder) {
-        let (id, index) = (order.id, self.submitted[order.id.trial.sweep.0 as usize]);
-        let (jobs, now_s) = (self.jobs, self.now_s());
+        let id = order.id;
+        let index = self.submitted[order.id.trial.sweep.0 as usize];
+        let jobs = self.jobs;
+        let now_s = self.now_s();
         let job = &jobs[index];
         let target_s = match job.save_every_s {
             0 => job.duration_s,

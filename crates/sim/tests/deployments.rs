@@ -25,7 +25,8 @@ fn scenario(seed: u64) -> Scenario {
             .wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) % below
     };
-    let (workers, slots) = (2 + draw(2), 1 + draw(2));
+    let workers = 2 + draw(2);
+    let slots = 1 + draw(2);
     let mut changes = vec![(0, file("m@1", 2))];
     for left in (0..5).rev() {
         let at = changes.last().unwrap().0 + 500 + draw(20_000);
@@ -74,7 +75,9 @@ fn retrainings(seed: u64) -> Scenario {
 
 #[test]
 fn retrainings_survive_crashes_and_lost_messages() {
-    let (schedules, mut versions, mut crashes) = (schedules(), 0, 0);
+    let schedules = schedules();
+    let mut versions = 0;
+    let mut crashes = 0;
     for seed in 0..schedules {
         let report =
             run(&retrainings(seed.into())).unwrap_or_else(|violation| panic!("{violation}"));
@@ -101,7 +104,9 @@ fn a_leader_that_registers_from_an_outdated_record_is_found() {
 #[test]
 fn deployments_survive_crashes_and_lost_messages() {
     let schedules = schedules();
-    let (mut stopped, mut crashes, mut lost) = (0, 0, 0);
+    let mut stopped = 0;
+    let mut crashes = 0;
+    let mut lost = 0;
     for seed in 0..schedules {
         let report = run(&scenario(seed.into())).unwrap_or_else(|violation| panic!("{violation}"));
         stopped += report.servers_stopped;

@@ -81,7 +81,8 @@ fn populations_survive_frequent_faults() {
         ("pbt, population: 5, interval: 2", 150),
         ("pbt, population: 10, interval: 1, quantile: 0.4", 180),
     ] {
-        let (seeds, mut forks) = (some_of(first..first + 30), 0);
+        let seeds = some_of(first..first + 30);
+        let mut forks = 0;
         for &seed in &seeds {
             let scenario = Scenario {
                 specs: vec![scheduled_spec(scheduler, 18), plain_spec(6)],
@@ -130,7 +131,8 @@ fn no_trial_starves_between_urgent_sweeps() {
             0 => scheduled_spec("asha, min: 1, max: 9, eta: 3", 4),
             _ => plain_spec(3).replace("trials: 3", "trials: 3, parallel: 2"),
         };
-        let (priority, workers) = (1 + number % 2, 1 + number / 4);
+        let priority = 1 + number % 2;
+        let workers = 1 + number / 4;
         format!("{spec}resources: {{ priority: {priority}, preempt: true, workers: {workers} }}\n")
     };
     let in_order = Faults {

@@ -53,7 +53,8 @@ fn first_start(runs: &[LabRun], job: usize) -> u64 {
 fn gpus(runs: &[LabRun], jobs: &Range<usize>, period: &Range<u64>) -> f64 {
     let seconds = |run: &LabRun| {
         let gpus: usize = run.places.iter().map(|(_, gpus)| gpus.len()).sum();
-        let (start, end) = (run.start_s.max(period.start), run.end_s.min(period.end));
+        let start = run.start_s.max(period.start);
+        let end = run.end_s.min(period.end);
         end.saturating_sub(start) * gpus as u64
     };
     let own = runs.iter().filter(|run| jobs.contains(&run.job));

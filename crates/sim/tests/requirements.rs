@@ -11,7 +11,8 @@ const SIDE: i64 = 20;
 
 /// A bowl with its minimum at (13, 4).
 fn metric(x: i64, y: i64) -> f64 {
-    let (x, y) = ((x - 13) as f64, (y - 4) as f64);
+    let x = (x - 13) as f64;
+    let y = (y - 4) as f64;
     x * x + 0.5 * y * y
 }
 

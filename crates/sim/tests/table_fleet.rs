@@ -21,7 +21,8 @@ fn spec(goal: &str, search: &str) -> Spec {
 
 /// A bowl with its minimum at (13, 4).
 fn metric(x: i64, y: i64) -> f64 {
-    let (x, y) = ((x - 13) as f64, (y - 4) as f64);
+    let x = (x - 13) as f64;
+    let y = (y - 4) as f64;
     x * x + 0.5 * y * y
 }
 
@@ -147,7 +148,8 @@ fn bohb_finds_more_good_configurations_than_hyperband() {
         });
         (complete.iter().filter(|c| **c).count(), near.count())
     };
-    let ((full, near), (full_sobol, near_sobol)) = (count(BOHB), count(HYPERBAND));
+    let (full, near) = count(BOHB);
+    let (full_sobol, near_sobol) = count(HYPERBAND);
     assert!(full.abs_diff(full_sobol) <= 10, "{full} {full_sobol}");
     assert!(near >= 2 * near_sobol && near >= 10, "{near} {near_sobol}");
 }
@@ -402,7 +404,8 @@ fn trials_continue_from_their_last_checkpoint() {
         while !fleet.advance(100).unwrap().is_over {}
         fleet.document().unwrap()
     };
-    let (saved, lost) = (run("1 epoch"), run("never"));
+    let saved = run("1 epoch");
+    let lost = run("never");
     let busy = |d: &SimDocument| 2.0 * d.virtual_seconds * d.utilisation;
     // Each failure repeats at most one epoch of 20 s.
     let repeated = busy(&saved) - 20_000.0;

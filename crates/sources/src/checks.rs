@@ -133,7 +133,8 @@ pub fn run(
     blob: BlobPath<'_>,
     folder: &Path,
 ) -> Result<(Vec<CheckResult>, RowSet), Error> {
-    let (mut results, mut quarantine) = (Vec::new(), RowSet::new());
+    let mut results = Vec::new();
+    let mut quarantine = RowSet::new();
     if checks.is_empty() {
         return Ok((results, quarantine));
     }
@@ -216,7 +217,8 @@ fn each_row(sql: &Sql, check: &Check, uses: &Uses) -> Result<(CheckResult, RowSe
     let failed = |e: rusqlite::Error| invalid(check, &e);
     let mut statement = sql.connection().prepare(&text).map_err(failed)?;
     let mut found = statement.query([]).map_err(failed)?;
-    let (mut rows, mut first) = (RowSet::new(), BTreeMap::new());
+    let mut rows = RowSet::new();
+    let mut first = BTreeMap::new();
     while let Some(row) = found.next().map_err(failed)? {
         if rows.is_empty() {
             for (at, name) in columns.iter().enumerate() {

@@ -43,7 +43,8 @@ pub async fn fetch(
     scratch: &Path,
     options: &FetchOptions,
 ) -> Result<Fetched, Error> {
-    let (output, log) = (scratch.join("output"), scratch.join("messages"));
+    let output = scratch.join("output");
+    let log = scratch.join("messages");
     let program = Program {
         words: &source.remote.command,
         folder: source.working_folder(),
@@ -70,7 +71,8 @@ pub async fn fetch(
     let is_arrow = bonfire_data::is_arrow(&start);
     let path = output.with_extension(extension(&start));
     if is_arrow {
-        let (from, to) = (output.clone(), path.clone());
+        let from = output.clone();
+        let to = path.clone();
         let task = tokio::task::spawn_blocking(move || bonfire_data::arrow_to_parquet(&from, &to));
         let converted = task.await.map_err(|e| Error::failed(e.to_string()))?;
         converted.map_err(|error| {
@@ -128,7 +130,8 @@ impl Program<'_> {
         let has_own_group = File::open("/dev/tty").is_err();
         let mut child = self.spawn(has_own_group)?;
         let watchdog = start_watchdog(&child, has_own_group);
-        let (began, name) = (Instant::now(), self.name());
+        let began = Instant::now();
+        let name = self.name();
         let finished = async {
             if let Some(path) = self.output {
                 let saved = save_output(&mut child, path, &name, self.reporter).await;
@@ -227,7 +230,8 @@ async fn save_output(
     let mut stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let mut file = File::create(path)?;
     let mut transfer = reporter.transfer(&format!("running {name}"), "bytes");
-    let (mut buffer, mut done) = (vec![0; 1 << 16], 0);
+    let mut buffer = vec![0; 1 << 16];
+    let mut done = 0;
     loop {
         let count = stdout.read(&mut buffer).await?;
         if count == 0 {
@@ -280,7 +284,8 @@ mod tests {
     #[test]
     fn last_lines_keep_the_message_above_a_stack_trace() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let (noise, frames) = ("INFO\n".repeat(50_000), "\tat a.B(B.java:1)\n".repeat(90));
+        let noise = "INFO\n".repeat(50_000);
+        let frames = "\tat a.B(B.java:1)\n".repeat(90);
         std::fs::write(&file, format!("{noise}no such\x07 table\n{frames}")).unwrap();
         let lines = last_lines(file.path());
         assert_eq!(lines.len(), LAST_LINES);

@@ -35,7 +35,8 @@ impl Ingestion<'_> {
         quarantined: Option<DatasetManifest>,
         mut new_rows: Option<DatasetManifest>,
     ) -> Result<Merged, Error> {
-        let (folder, key) = (self.folder, &self.source.key);
+        let folder = self.folder;
+        let key = &self.source.key;
         let blob = |digest: &Digest| files::path(folder, digest);
         let find_replaced = |old: &DatasetManifest, new: &DatasetManifest| match key.is_empty() {
             true => Ok(RowSet::new()),
@@ -203,7 +204,8 @@ pub fn column_changes(old: &DatasetManifest, new: &DatasetManifest) -> Option<St
         let columns = dataset.columns.iter().filter(|c| !is_in_other(&c.name));
         columns.map(|c| c.name.clone()).collect::<Vec<_>>()
     };
-    let (gone, added) = (only_in(old, new), only_in(new, old));
+    let gone = only_in(old, new);
+    let added = only_in(new, old);
     let has_other_kind = |column: &&Column| {
         let new_column = new.columns.iter().find(|other| other.name == column.name);
         new_column.is_some_and(|other| (other.kind, other.width) != (column.kind, column.width))

@@ -33,7 +33,8 @@ pub struct WithNetwork {
 /// # Errors
 /// It cannot be found or is not supported, at the position of its name; or the hub cannot be reached.
 pub async fn find(file: &SpecFile, reporter: Reporter) -> Result<WithNetwork, Error> {
-    let (mut found, mut files) = (file.clone(), Vec::new());
+    let mut found = file.clone();
+    let mut files = Vec::new();
     let precision = file.spec.train.precision;
     let at = |path: &str, failure: Error| match failure.kind {
         ErrorKind::Invalid | ErrorKind::NotFound => {
@@ -124,7 +125,8 @@ async fn read(
             unused.join(", ")
         ));
     }
-    let (mut files, mut tokenizer) = (Vec::new(), None);
+    let mut files = Vec::new();
+    let mut tokenizer = None;
     if let NetworkInput::Text {
         positions,
         vocabulary,

@@ -233,7 +233,8 @@ impl Remote {
     #[cfg(any(feature = "kafka", feature = "nats"))]
     fn note_gap(&self, what: &str, start: u64, first: u64, reporter: Reporter) {
         if start < first {
-            let (source, last) = (self.display_name(), first - 1);
+            let source = self.display_name();
+            let last = first - 1;
             reporter.note(&format!(
                 "{source}: {what} {start} to {last} were deleted before they were read"
             ));
@@ -314,7 +315,8 @@ impl Remote {
         copy: fn(&Remote, &Path, &FetchOptions) -> Result<Fetched, Error>,
     ) -> Result<Fetched, Error> {
         let path = folder.join("rows.csv");
-        let (remote, options) = (self.clone(), options.clone());
+        let remote = self.clone();
+        let options = options.clone();
         let task = tokio::task::spawn_blocking(move || copy(&remote, &path, &options));
         task.await.map_err(|e| Error::failed(e.to_string()))?
     }

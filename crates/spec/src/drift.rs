@@ -316,7 +316,9 @@ fn share_up_to(points: &[(f64, f64)], end: f64) -> f64 {
 
 /// Bins with at least [`SHARE_MIN`] of the values each, except for the last one, and their shares.
 fn quantile_bins(points: &[(f64, f64)]) -> (Bins, Vec<f64>) {
-    let (mut ends, mut shares, mut before) = (Vec::new(), Vec::new(), 0.0);
+    let mut ends = Vec::new();
+    let mut shares = Vec::new();
+    let mut before = 0.0;
     for (value, share) in points {
         let is_last = *share > 1.0 - SHARE_MIN / 10.0;
         if *share - before >= SHARE_MIN - 1e-9 && !is_last {

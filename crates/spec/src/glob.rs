@@ -43,7 +43,8 @@ pub fn matches(pattern: &str, name: &str) -> bool {
     }
     let pattern: Vec<char> = pattern.chars().collect();
     let name: Vec<char> = name.chars().collect();
-    let (mut p, mut n) = (0, 0);
+    let mut p = 0;
+    let mut n = 0;
     // Where to continue after a mismatch: after the last star, which then matches one more character of the name.
     let mut star: Option<(usize, usize)> = None;
     while n < name.len() {

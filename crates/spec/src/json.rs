@@ -12,7 +12,9 @@ pub fn quote_non_finite(json: &[u8]) -> Cow<'_, [u8]> {
 /// Replaces [`NON_FINITE`] numbers, but not the same words in texts. Borrowed if there are none.
 pub fn replace_non_finite(json: &[u8], with: impl Fn(&str) -> String) -> Cow<'_, [u8]> {
     let mut replaced: Vec<u8> = Vec::new();
-    let (mut copied, mut at, mut in_text) = (0, 0, false);
+    let mut copied = 0;
+    let mut at = 0;
+    let mut in_text = false;
     while at < json.len() {
         let word = NON_FINITE
             .iter()

@@ -67,10 +67,8 @@ mod tests {
 
     #[test]
     fn sixteen_bits_get_a_note_where_they_gain_nothing() {
-        let (with, without) = (
-            "build 1 cpu avx512_bf16 l1d 32768/8/64",
-            "build 1 cpu avx512 l1d 32768/8/64",
-        );
+        let with = "build 1 cpu avx512_bf16 l1d 32768/8/64";
+        let without = "build 1 cpu avx512 l1d 32768/8/64";
         let text = b"kind: sweep\nversion: 1\nname: a\ntask: regression\nmodel: { kind: mlp }\ndata: { dataset: d, label: y }";
         let has_note = |precision, gpu, classes: &[&str]| {
             let mut spec = crate::spec::check(text, &[]).unwrap();

@@ -202,7 +202,8 @@ fn equal_specs_in_different_notations_have_equal_digests() {
         format!("{HEAD}{MLP}model: {{ kind: mlp, dropout: 0.25 }}\noptimizer: {{ lr: 1e-3 }}");
     let json = r#"{ "version": 1, "kind": "sweep", "optimizer": { "kind": "adamw", "lr": 0.001 }, "name": "t",
         "model": { "dropout": 2.5e-1, "kind": "mlp" }, "data": { "label": "y", "dataset": "d" }, "task": "classification" }"#;
-    let (a, b) = (read(yaml.as_bytes()), read(json.as_bytes()));
+    let a = read(yaml.as_bytes());
+    let b = read(json.as_bytes());
     assert_eq!(a.digest(), b.digest());
     let set = [("optimizer.lr".to_owned(), "0.002".to_owned())];
     assert_ne!(check(yaml.as_bytes(), &set).unwrap().digest(), a.digest());

@@ -56,7 +56,8 @@ fn specs_with_programs_can_be_written_and_read_again() {
 
 #[test]
 fn auto_stops_programs_that_cannot_pause() {
-    let (min, max) = (1, 27);
+    let min = 1;
+    let max = 27;
     for (pause, expected) in [
         ("", SchedulerKind::AutoStopping { min, max }),
         (", pause: true", SchedulerKind::Auto { min, max }),
@@ -383,10 +384,8 @@ fn invalid_data_files_are_refused() {
 #[test]
 fn a_sweep_continues_only_if_it_reads_its_files_in_the_same_way() {
     let text = with_data("files: { a: ./x }");
-    let (spec, written) = (
-        read(text.as_bytes()),
-        SpecText::of(text.as_bytes(), &[]).unwrap(),
-    );
+    let spec = read(text.as_bytes());
+    let written = SpecText::of(text.as_bytes(), &[]).unwrap();
     for (stored, is_same) in [
         (with_data("files: { a: x@12 }"), true),
         (with_data("files: { a: x@12 }, stream: true"), false),

@@ -226,7 +226,8 @@ impl LocalBlobs {
         // Waits for `hold_deletions`. Not all file systems can lock a directory.
         let _shared = Lock::SHARED.waiting().take(&self.dir);
         // An upload takes this lock to rename its file.
-        let (path, mut verified) = (self.path(digest), self.verified());
+        let path = self.path(digest);
+        let mut verified = self.verified();
         if !is_due(&path) {
             return Ok(());
         }
@@ -300,10 +301,8 @@ impl Check {
             return Ok(());
         }
         self.blobs.verified().remove(&self.digest);
-        let (path, damaged) = (
-            self.blobs.path(self.digest),
-            self.blobs.damaged(self.digest),
-        );
+        let path = self.blobs.path(self.digest);
+        let damaged = self.blobs.damaged(self.digest);
         fs::rename(&path, &damaged).map_err(|e| StoreError::io("rename", &path, e))?;
         let what = format!("its content has the digest {}", found.short());
         Err(StoreError::damaged(&damaged, what))

@@ -75,7 +75,8 @@ impl StoreError {
             let what = format!("not a {kind} file (wrong magic number)");
             return Err(StoreError::damaged(path, what));
         }
-        let (path, found) = (path.to_path_buf(), u16::from_le_bytes([head[4], head[5]]));
+        let path = path.to_path_buf();
+        let found = u16::from_le_bytes([head[4], head[5]]);
         match found == known {
             true => Ok(()),
             false => Err(StoreError::Format { path, found, known }),

@@ -190,7 +190,9 @@ fn record_at(bytes: &[u8], offset: usize, journal: u64) -> Option<&[u8]> {
         .ok()?;
     let u32_at =
         |i: usize| u32::from_le_bytes([header[i], header[i + 1], header[i + 2], header[i + 3]]);
-    let (length, header_crc, body_crc) = (u32_at(0), u32_at(4), u32_at(8));
+    let length = u32_at(0);
+    let header_crc = u32_at(4);
+    let body_crc = u32_at(8);
     if crc_of_length(length, journal) != header_crc {
         return None;
     }

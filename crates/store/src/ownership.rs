@@ -52,7 +52,8 @@ impl Ownership {
     /// [`io::ErrorKind::WouldBlock`] if the folder has an owner. Other errors: the folder cannot be locked.
     pub fn take(folder: &Path) -> io::Result<Ownership> {
         let lock = Lock::EXCLUSIVE.creating().take(&folder.join(LOCK_FILE))?;
-        let (file, lock) = (lock.metadata()?, Arc::new(lock));
+        let file = lock.metadata()?;
+        let lock = Arc::new(lock);
         let mut renewer = Renewer {
             folder: std::path::absolute(folder)?,
             mark: Mark::of_this_process((file.dev(), file.ino())),
@@ -117,7 +118,8 @@ pub fn marked_machine(folder: &Path) -> Option<String> {
 
 /// Like [`marked_machine`], but `None` if the mark is stale. Finding that out takes some seconds.
 pub fn other_machine(folder: &Path) -> Option<String> {
-    let (host, path) = (marked_machine(folder)?, folder.join(MARK_FILE));
+    let host = marked_machine(folder)?;
+    let path = folder.join(MARK_FILE);
     (age(&path) < STALE || changes(&path, &fs::read(&path).ok()?, WATCH_MIN)).then_some(host)
 }
 

@@ -55,7 +55,8 @@ impl Certificate {
         let wanted = self.extension::<AuthorityKeyIdentifier>();
         let wanted = wanted.ok().flatten().unwrap_or_default();
         let key = issuer.extension::<SubjectKeyIdentifier>().ok().flatten();
-        let (keys, serial) = (wanted.key_identifier.zip(key), &issuer.fields.serial_number);
+        let keys = wanted.key_identifier.zip(key);
+        let serial = &issuer.fields.serial_number;
         self.fields.issuer == issuer.fields.subject
             && keys.is_none_or(|(wanted, key)| wanted == key.0)
             && (wanted.authority_cert_serial_number)

@@ -14,7 +14,8 @@ pub fn ini_section_with_nested(text: &str, name: &str) -> Option<BTreeMap<String
 
 fn read(text: &str, name: &str, with_nested: bool) -> Option<BTreeMap<String, String>> {
     let mut settings = None;
-    let (mut is_inside, mut parent) = (false, None::<(&str, usize)>);
+    let mut is_inside = false;
+    let mut parent = None::<(&str, usize)>;
     for line in text.trim_start_matches('\u{feff}').lines() {
         let indent = line.len() - line.trim_start().len();
         let line = line.trim();

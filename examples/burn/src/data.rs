@@ -38,17 +38,13 @@ impl Dataset<Image> for Shapes {
                 BuildHasherDefault::<DefaultHasher>::new().hash_one((self.split, index, purpose));
             f32::from(bits as u16) / 65_536.0
         };
-        let (left, top, radius) = (
-            4.0 + 3.0 * random(0),
-            4.0 + 3.0 * random(1),
-            2.5 + 1.5 * random(2),
-        );
+        let left = 4.0 + 3.0 * random(0);
+        let top = 4.0 + 3.0 * random(1);
+        let radius = 2.5 + 1.5 * random(2);
         let class = index % CLASSES;
         let pixel = |at: usize| {
-            let (x, y) = (
-                ((at % SIDE) as f32 - left).abs(),
-                ((at / SIDE) as f32 - top).abs(),
-            );
+            let x = ((at % SIDE) as f32 - left).abs();
+            let y = ((at / SIDE) as f32 - top).abs();
             let distance = match class {
                 0 => (x.hypot(y) - radius).abs(),
                 1 => (x.max(y) - radius).abs(),

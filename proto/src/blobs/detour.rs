@@ -83,7 +83,8 @@ impl HttpClient {
             }
             request = request.header(DETOUR_HEADER, header_text(obstacle));
         }
-        let (path, body) = (blob_path(digest), self.body(content, 0).await?);
+        let path = blob_path(digest);
+        let body = self.body(content, 0).await?;
         let response = self.request(request, &path, None, Some(body)).await?;
         if !response.status().is_success() {
             return Err(self.response_error(response).await);
@@ -101,7 +102,8 @@ mod tests {
 
     #[test]
     fn the_store_is_tried_again_less_and_less_often() {
-        let (mut detour, mut now) = (Detour::NONE, Instant::now());
+        let mut detour = Detour::NONE;
+        let mut now = Instant::now();
         let second = Duration::from_secs(1);
         for seconds in [10, 20, 40, 80, 160, 320, 640, 1_280, 1_800, 1_800] {
             assert_eq!(detour.obstacle(now), None);

@@ -74,7 +74,8 @@ impl HttpClient {
     /// # Errors
     /// [`ClientError::NotFound`]; [`ClientError::Damaged`] if the blob ends before the range does.
     pub async fn get_range(&self, digest: Digest, range: Range<u64>) -> Result<Bytes, ClientError> {
-        let (length, end) = (range.end.saturating_sub(range.start), range.end);
+        let length = range.end.saturating_sub(range.start);
+        let end = range.end;
         let bytes = self.fetch(digest, range, Route::Direct, length).await?;
         if (bytes.len() as u64) < length {
             let text = format!("blob {} has fewer than {end} bytes", digest.short());
@@ -86,7 +87,8 @@ impl HttpClient {
     /// Downloads a blob to `path` and verifies its digest. Until it is complete, the file has the extension `part`. An interrupted download
     /// continues with this file.
     pub async fn get_file(&self, digest: Digest, path: &Path) -> Result<(), ClientError> {
-        let (part, mut route) = (path.with_extension("part"), Route::Direct);
+        let part = path.with_extension("part");
+        let mut route = Route::Direct;
         let mut is_continued = part.exists();
         loop {
             match self.fetch_file(digest, &part, route).await {
@@ -211,7 +213,8 @@ impl HttpClient {
         } else if download.route == Route::Direct {
             request = request.header(DIRECT_HEADER, "true");
         }
-        let (path, problem) = (blob_path(download.digest), download.retries.problem.take());
+        let path = blob_path(download.digest);
+        let problem = download.retries.problem.take();
         let response = self.request(request, &path, problem, None).await?;
         let position = match response.status() {
             StatusCode::OK => Some(0),

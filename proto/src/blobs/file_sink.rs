@@ -68,7 +68,9 @@ impl FileSink {
     }
 
     pub async fn flush(&mut self) -> Result<(), ClientError> {
-        let (file, start, mut hash) = (Arc::clone(&self.file), self.start, self.hash.clone());
+        let file = Arc::clone(&self.file);
+        let start = self.start;
+        let mut hash = self.hash.clone();
         let waiting = std::mem::take(&mut self.waiting);
         self.waiting_bytes = 0;
         let write = blocking(&self.path, move || {

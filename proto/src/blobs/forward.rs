@@ -75,7 +75,8 @@ impl HttpClient {
             .headers_mut()
             .insert(http::header::CONTENT_TYPE, json);
         let response = self.forward(request, path).await?;
-        let (status, mut body) = (response.status(), BytesMut::new());
+        let status = response.status();
+        let mut body = BytesMut::new();
         self.read(response, &mut body, u64::MAX).await?;
         if status.is_success() {
             return serde_json::from_slice(&body).map_err(invalid);

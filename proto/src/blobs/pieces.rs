@@ -109,10 +109,12 @@ impl HttpClient {
         }
         let opened = spawn_blocking(move || Reader::open(content)).await;
         let mut reader = opened.map_err(interrupted)??;
-        let (bytes, upload) = (reader.bytes, upload_id()?);
+        let bytes = reader.bytes;
+        let upload = upload_id()?;
         let path = format!("/v1/blobs/{}/pieces", digest.hex());
         let path: Arc<str> = format!("{path}?bytes={bytes}&upload={upload}").into();
-        let (mut sending, mut position) = (JoinSet::new(), 0);
+        let mut sending = JoinSet::new();
+        let mut position = 0;
         for index in 0..piece_count(bytes) {
             if sending.len() == PARALLEL_MAX
                 && let Some(sent) = sending.join_next().await
@@ -130,7 +132,8 @@ impl HttpClient {
             (reader, piece) = read.await.map_err(interrupted)??;
             (self.on_progress)(position);
             position += piece.len() as u64;
-            let (client, path) = (self.clone(), Arc::clone(&path));
+            let client = self.clone();
+            let path = Arc::clone(&path);
             sending.spawn(async move {
                 let _permit = permit;
                 client.send_piece(&path, index, piece).await
@@ -156,7 +159,8 @@ impl HttpClient {
         let hashed = piece.clone();
         let checksum = spawn_blocking(move || checksum(&hashed)).await;
         let checksum = checksum.map_err(interrupted)?;
-        let (path, mut retries) = (format!("{path}&index={index}"), Retries::default());
+        let path = format!("{path}&index={index}");
+        let mut retries = Retries::default();
         loop {
             match self.try_piece(&path, &piece, &checksum, &mut retries).await {
                 Ok(sent) => return Ok(sent),

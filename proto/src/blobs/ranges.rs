@@ -153,16 +153,15 @@ impl HttpClient {
         if !response.status().is_success() {
             return Err(self.response_error(response).await);
         }
-        let (version, mut bytes) = (version_in(response.headers()), BytesMut::new());
+        let version = version_in(response.headers());
+        let mut bytes = BytesMut::new();
         self.read(response, &mut bytes, length).await?;
         Ok((bytes.freeze(), version))
     }
 
     async fn get_directly(&self, object: &Object, range: Range<u64>) -> Option<(Bytes, String)> {
-        let (url, length) = (
-            self.url_of(object).await?,
-            (range.end - range.start) as usize,
-        );
+        let url = self.url_of(object).await?;
+        let length = (range.end - range.start) as usize;
         let read = async {
             let mut response = self.store.get(&url, Some(range)).await.ok()??;
             let mut bytes = BytesMut::with_capacity(length);

@@ -186,7 +186,8 @@ fn unreachable(address: &Url, reason: &str) -> String {
 
 /// Describes an error response. Only its code is used, because its text may repeat the signature.
 async fn refusal(address: &Url, mut response: Response) -> SignedError {
-    let (host, status) = (address.origin().ascii_serialization(), response.status());
+    let host = address.origin().ascii_serialization();
+    let status = response.status();
     let body = next_chunk(&mut response).await.ok().flatten();
     let body = String::from_utf8_lossy(body.as_deref().unwrap_or_default());
     let code = error_code(&body).map_or_else(String::new, |code| format!(" ({code})"));

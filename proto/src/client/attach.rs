@@ -46,10 +46,8 @@ impl Fleet {
         first: Passage,
         is_worker: bool,
     ) -> Result<DuplexStream, ClientError> {
-        let (own, (near, far)) = (
-            Fleet::at(self.address(), self.token())?,
-            tokio::io::duplex(BUFFER_BYTES),
-        );
+        let own = Fleet::at(self.address(), self.token())?;
+        let (near, far) = tokio::io::duplex(BUFFER_BYTES);
         let (reader, mut writer) = tokio::io::split(far);
         let data = ReaderStream::with_capacity(reader, BUFFER_BYTES).map_while(Result::ok);
         let outgoing = tokio_stream::once(first).chain(data.map(|data| Passage {

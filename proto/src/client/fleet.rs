@@ -362,7 +362,8 @@ impl Fleet {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let start = Instant::now();
-        let (mut attempts, mut without_leader) = (1, None);
+        let mut attempts = 1;
+        let mut without_leader = None;
         loop {
             match self.call(send()).await {
                 Err(error @ ClientError::Unreachable { .. })

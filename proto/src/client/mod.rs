@@ -83,7 +83,8 @@ fn is_loopback(address: &str) -> bool {
 /// # Errors
 /// As [`connect`].
 pub async fn reconnect(addresses: &[String], token: &Token) -> Result<Fleet, ClientError> {
-    let (mut calls, mut untried) = (JoinSet::new(), addresses.iter().enumerate());
+    let mut calls = JoinSet::new();
+    let mut untried = addresses.iter().enumerate();
     // The last reason and cause of each address, by its position.
     let mut failures = BTreeMap::new();
     while failures.len() < addresses.len() {

@@ -35,7 +35,8 @@ impl From<ReportBatch> for pb::ReportBatch {
             // A prefix or a replaced character may have made the line too long.
             text: cut(l.text, LOG_LINE_BYTES_MAX),
         });
-        let (trial, attempt) = (batch.trial, batch.attempt);
+        let trial = batch.trial;
+        let attempt = batch.attempt;
         pb::ReportBatch {
             attempt: Some(AttemptId { trial, attempt }.into()),
             from_step: batch.from_step,
@@ -84,7 +85,8 @@ impl TryFrom<pb::ReportBatch> for ReportBatch {
 
 impl From<Ack> for pb::ReportAck {
     fn from(ack: Ack) -> pb::ReportAck {
-        let (trial, attempt) = (ack.trial, ack.attempt);
+        let trial = ack.trial;
+        let attempt = ack.attempt;
         pb::ReportAck {
             attempt: Some(AttemptId { trial, attempt }.into()),
             sequence: ack.sequence,

@@ -139,7 +139,8 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
     }
 
     fn with_order(self, dataset: Arc<dyn Dataset<I>>, order: Order) -> Arc<dyn DataLoader<O>> {
-        let (items, batcher) = (Arc::clone(&dataset), Arc::clone(&self.batcher));
+        let items = Arc::clone(&dataset);
+        let batcher = Arc::clone(&self.batcher);
         let device = self.options.device.clone().unwrap_or_default();
         let load = move |rows, device: &Device| Ok(batcher.batch(items.get_many(rows)?, device));
         let source = Source::new(Arc::new(load), device, self.options.threads);

@@ -184,7 +184,9 @@ fn cut_pieces(entries: &[Entry]) -> Pieces {
         .map(|entry| entry.bytes.end - entry.bytes.start);
     let total: u64 = sizes.clone().sum();
     let piece_bytes = (total / PIECES_MIN).min(PIECE_BYTES_MAX);
-    let (mut rows, mut start, mut bytes) = (Vec::new(), 0, 0);
+    let mut rows = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
     for (end, size) in (1..).zip(sizes) {
         bytes += size;
         if bytes >= piece_bytes || end == entries.len() {

@@ -119,7 +119,8 @@ impl Order {
     /// ```
     pub fn batches(&self, trial: &Trial, epoch: usize, rows_done: usize) -> Result<Vec<Batch>> {
         trial.note_followed("train.virtual_shards");
-        let (shards, workers) = (trial.virtual_shards(), trial.workers());
+        let shards = trial.virtual_shards();
+        let workers = trial.workers();
         if shards < workers {
             return Err(Error::new(format!(
                 "{workers} workers need at least as many virtual shards, but there are {shards}"

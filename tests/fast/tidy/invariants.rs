@@ -33,7 +33,8 @@ fn named(files: &[SourceFile]) -> BTreeMap<u32, String> {
 }
 
 fn check_invariants(files: &[SourceFile]) -> Vec<String> {
-    let (listed, named) = (listed(files), named(files));
+    let listed = listed(files);
+    let named = named(files);
     let mut wrong = Vec::new();
     if listed.is_empty() || !listed.iter().copied().eq(1..=listed.len() as u32) {
         wrong.push(format!("{DOCUMENT} lists the invariants {listed:?}"));

@@ -187,7 +187,8 @@ fn workers_of_one_machine_do_not_use_the_same_cores() {
     let mut used = BTreeSet::new();
     for line in lines {
         let numbers: Vec<usize> = line.split(' ').map(|n| n.parse().unwrap()).collect();
-        let (share, cores) = (numbers[0], &numbers[1..]);
+        let share = numbers[0];
+        let cores = &numbers[1..];
         assert_eq!(share, (all / 2).max(1));
         let has_own = cores.len() == share && cores.iter().all(|core| used.insert(*core));
         assert!(has_own || cores.len() >= all, "{log:?}");

@@ -173,7 +173,8 @@ mod tests {
     #[test]
     fn folders_are_private_also_if_they_were_open_before() {
         let dir = tempfile::tempdir().unwrap();
-        let (data, cache) = (dir.path().join("w"), dir.path().join("w/cache"));
+        let data = dir.path().join("w");
+        let cache = dir.path().join("w/cache");
         lock_folder(&data).unwrap();
         std::fs::create_dir(&cache).unwrap();
         std::fs::set_permissions(&cache, Permissions::from_mode(0o755)).unwrap();

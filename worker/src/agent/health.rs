@@ -63,7 +63,8 @@ impl Health {
             error: found.driver_error.clone(),
             has_more_gpus: false,
         }));
-        let (shared, at_start) = (Arc::clone(&driver), found.clone());
+        let shared = Arc::clone(&driver);
+        let at_start = found.clone();
         let driver_task = AbortOnDropHandle::new(tokio::spawn(async move {
             let on_error = |error: Option<String>| lock(&shared).error = error;
             at_start.wait_for_more(on_error).await;

@@ -360,7 +360,8 @@ impl SharedReports {
         loop {
             match receiver.next().await {
                 Ok(Some(ack)) => {
-                    let (trial, attempt) = (ack.trial, ack.attempt);
+                    let trial = ack.trial;
+                    let attempt = ack.attempt;
                     self.acknowledge(AttemptId { trial, attempt }, ack.sequence);
                 }
                 Ok(None) => {

@@ -143,7 +143,8 @@ impl Loader {
 
     /// The folder for temporary files of an attempt.
     pub fn spool_of(&self, order: &StartOrder) -> PathBuf {
-        let (trial, attempt) = (order.id.trial, order.id.attempt.0);
+        let trial = order.id.trial;
+        let attempt = order.id.attempt.0;
         self.host
             .spool
             .join(format!("{}-{}-{attempt}", trial.sweep.0, trial.number))
@@ -281,7 +282,8 @@ impl Loader {
 
     /// `claimant`: the attempt, if the server uploads parts of its shared checkpoints.
     fn start_blob_server(&self, claimant: Option<AttemptId>) -> Result<BlobServer, AttemptEnd> {
-        let (spool, gone) = (self.host.spool.clone(), Arc::clone(&self.gone));
+        let spool = self.host.spool.clone();
+        let gone = Arc::clone(&self.gone);
         let progress = self.progress.clone();
         let mut fetcher = self.fetcher.with_progress(move |_| progress.touch());
         fetcher.claimant = claimant;

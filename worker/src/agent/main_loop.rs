@@ -96,7 +96,8 @@ pub async fn run(
             agent.joins_again && end.is_ok() && !has_unsent && !shutdown.is_cancelled();
         if matches!(end, Ok(WorkerEnd::Drained)) && agent.is_connected && !joins_again {
             for loader in Vec::from_iter(agent.supervisors.loaders.all().cloned()) {
-                let (outputs, patience) = (loader.outputs(), config.drain_max);
+                let outputs = loader.outputs();
+                let patience = config.drain_max;
                 let _ = loader
                     .rights
                     .run(async move { outputs.finish(patience).await })
@@ -262,7 +263,8 @@ impl Agent {
             attempts: self.supervisors.unsent(),
         });
         // That may take long, and a connected worker must send its heartbeats.
-        let (file, syncs_all) = (self.unsent_file.clone(), !self.is_connected);
+        let file = self.unsent_file.clone();
+        let syncs_all = !self.is_connected;
         self.written_at = Some(self.position());
         let replace = move || file.replace(unsent.as_ref(), syncs_all);
         tokio::task::spawn_blocking(replace).await.unwrap_or(false)

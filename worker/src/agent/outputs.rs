@@ -154,7 +154,8 @@ impl Outputs {
         acknowledged: oneshot::Receiver<()>,
     ) -> Report {
         let TrialFolder { mut folder, lock } = own;
-        let (mut seen, last_filler) = (folder.clone(), self.last_filler.clone());
+        let mut seen = folder.clone();
+        let last_filler = self.last_filler.clone();
         let look = move || {
             let filler = error.and_then(|error| last_filler.find(&seen, &error));
             let is_empty = packed_checkpoints(&seen.spool).is_empty()
@@ -173,7 +174,8 @@ impl Outputs {
             false => self.settle(&mut folder).await,
         };
         // Guests may only be told to end after this attempt's end is reported, so that report cannot wait for them.
-        let (has_guests, (moved, has_moved)) = (folder.has_guests(), oneshot::channel::<()>());
+        let has_guests = folder.has_guests();
+        let (moved, has_moved) = oneshot::channel::<()>();
         self.deletions.spawn_blocking(move || {
             let since = Instant::now();
             while folder.has_guests() && since.elapsed() < GUEST_WAIT_MAX {

@@ -105,7 +105,8 @@ impl Proxy {
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
         let listener = TcpListener::from_std(listener)?;
-        let (clients, streams) = (Arc::default(), Arc::default());
+        let clients = Arc::default();
+        let streams = Arc::default();
         let task = rights.spawn(serve(
             listener,
             rights.is_of_account(),
@@ -171,7 +172,8 @@ impl Proxy {
     /// # Errors
     /// The system has no random numbers.
     pub fn add_stream(&self, stream: &Arc<FileStream>) -> io::Result<String> {
-        let (secret, mut streams) = (new_secret()?, lock(&self.streams));
+        let secret = new_secret()?;
+        let mut streams = lock(&self.streams);
         let address = format!("http://127.0.0.1:{}/{secret}/files", self.port);
         streams.retain(|_, stream| stream.strong_count() > 0);
         streams.insert(secret, Arc::downgrade(stream));
@@ -196,10 +198,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Whether the other end of a local connection belongs to the account of this thread.
 fn is_own(stream: &tokio::net::TcpStream) -> bool {
-    let (ends, uid) = (
-        stream.peer_addr().ok().zip(stream.local_addr().ok()),
-        nix::unistd::geteuid().as_raw(),
-    );
+    let ends = stream.peer_addr().ok().zip(stream.local_addr().ok());
+    let uid = nix::unistd::geteuid().as_raw();
     machine::sockets::all()
         .iter()
         .any(|socket| Some((socket.local, socket.remote)) == ends && socket.uid == uid)
@@ -223,10 +223,12 @@ async fn serve(
         }
         // Otherwise the end of an answer may wait for an acknowledgement.
         let _ = stream.set_nodelay(true);
-        let (clients, streams, upstream) =
-            (Arc::clone(&clients), Arc::clone(&streams), upstream.clone());
+        let clients = Arc::clone(&clients);
+        let streams = Arc::clone(&streams);
+        let upstream = upstream.clone();
         let service = service_fn(move |request: Request<Incoming>| {
-            let (clients, upstream) = (Arc::clone(&clients), upstream.clone());
+            let clients = Arc::clone(&clients);
+            let upstream = upstream.clone();
             let for_files = call_for_files(request.uri().path(), &streams);
             async move {
                 // These calls wait for the next coordinator.

@@ -304,7 +304,8 @@ impl SlotState {
             if !output.messages.is_empty() {
                 current.last_progress = Instant::now();
             }
-            let (id, logs) = (Some(current.id), output.logs.into_iter());
+            let id = Some(current.id);
+            let logs = output.logs.into_iter();
             self.unsent_events
                 .extend(logs.map(|line| (id, SlotEvent::Log(line))));
         } else {

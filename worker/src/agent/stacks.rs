@@ -117,7 +117,8 @@ async fn ask_process(pid: u32, file: &Path) -> Option<Vec<Thread>> {
     let mut file = File::open(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()?;
     file.seek(SeekFrom::End(0)).ok()?;
     tree::send(pid, Signal::SIGURG);
-    let (mut file, mut bytes) = (file.take(STACK_BYTES_MAX), Vec::new());
+    let mut file = file.take(STACK_BYTES_MAX);
+    let mut bytes = Vec::new();
     loop {
         tokio::time::sleep(QUIET).await;
         if file.read_to_end(&mut bytes).ok()? == 0 && bytes.ends_with(b"\n") {

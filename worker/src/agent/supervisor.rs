@@ -171,9 +171,11 @@ impl SlotSupervisors {
             return self.send_begin(slot, begin, Vec::new());
         }
         attempt.spool = Some(attempt.loader.spool_of(&order));
-        let (mut loader, results) = (attempt.loader.clone(), self.results.clone());
+        let mut loader = attempt.loader.clone();
+        let results = self.results.clone();
         loader.progress = attempt.load_progress.clone();
-        let (health, reports) = (Arc::clone(&self.health), self.reports.clone());
+        let health = Arc::clone(&self.health);
+        let reports = self.reports.clone();
         let devices = attempt.devices.clone();
         let task = tokio::spawn(async move {
             let load = async {

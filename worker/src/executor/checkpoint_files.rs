@@ -111,7 +111,8 @@ struct ChunkWriter<'a> {
 impl ChunkWriter<'_> {
     /// Appends the buffer to the file of the current chunk.
     fn flush(&mut self) -> io::Result<()> {
-        let (path, offset) = (self.dir.join(INCOMPLETE), self.hash.count());
+        let path = self.dir.join(INCOMPLETE);
+        let offset = self.hash.count();
         retry_if_full(self.on_full_disk, || {
             let mut options = File::options();
             let file = options
@@ -141,7 +142,8 @@ impl ChunkWriter<'_> {
         if blob.bytes == 0 {
             return Ok(());
         }
-        let (from, to) = (self.dir.join(INCOMPLETE), self.dir.join(blob.digest.hex()));
+        let from = self.dir.join(INCOMPLETE);
+        let to = self.dir.join(blob.digest.hex());
         retry_if_full(self.on_full_disk, || fs::rename(&from, &to))?;
         self.hash.reset();
         let part = self.parts.last_mut();

@@ -63,7 +63,8 @@ impl Outbox {
     /// coordinator's log.
     pub fn warn(&self, topic: &str, text: &str) {
         eprintln!("warning: {text}");
-        let (topic, text) = (topic.to_owned(), text.to_owned());
+        let topic = topic.to_owned();
+        let text = text.to_owned();
         self.send(&ExecutorMessage::Warning { topic, text });
     }
 

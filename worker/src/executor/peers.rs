@@ -81,7 +81,8 @@ pub(super) fn connect(
             return;
         }
         reported = current;
-        let (address, error) = (other.address.clone(), error.map(ToString::to_string));
+        let address = other.address.clone();
+        let error = error.map(ToString::to_string);
         let text = remedy::for_member(&address, error.as_deref(), ports);
         eprintln!("{text}");
         trial.outbox.send(&ExecutorMessage::Unconnected {

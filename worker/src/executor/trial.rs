@@ -154,7 +154,8 @@ impl Trial<'_> {
         metrics.retain(|(name, _)| {
             name.starts_with(TEST_PREFIX) || self.judged_metrics.contains(name)
         });
-        let (step, epoch) = (at.step, at.epoch);
+        let step = at.step;
+        let epoch = at.epoch;
         let retention = self.retention.lock();
         retention
             .unwrap_or_else(PoisonError::into_inner)
@@ -180,7 +181,8 @@ impl Trial<'_> {
         &self,
         step: u64,
     ) -> impl FnMut(&std::io::Error) -> bool + use<> {
-        let (inbox, outbox) = (self.inbox.clone(), self.outbox.clone());
+        let inbox = self.inbox.clone();
+        let outbox = self.outbox.clone();
         let spool = self.begin.spool.clone();
         let mut is_logged = false;
         move |error| {

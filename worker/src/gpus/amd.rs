@@ -30,8 +30,11 @@ pub(super) fn all(root: &Path) -> Vec<Gpu> {
             0 => number.to_string(),
             id => format!("GPU-{id:016x}"),
         };
-        let (domain, location) = (value("domain"), value("location_id"));
-        let (bus, slot, function) = (location >> 8, location >> 3 & 31, location & 7);
+        let domain = value("domain");
+        let location = value("location_id");
+        let bus = location >> 8;
+        let slot = location >> 3 & 31;
+        let function = location & 7;
         found.push(Gpu {
             card: Some((number, id.clone())),
             id,

@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn a_folder_is_private_and_found_again() {
-        let (place, user) = (tempfile::tempdir().unwrap(), user().unwrap());
+        let place = tempfile::tempdir().unwrap();
+        let user = user().unwrap();
         let folder = private_folder(place.path(), user).unwrap();
         fs::write(folder.join("kernel"), "").unwrap();
         fs::set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
@@ -79,7 +80,8 @@ mod tests {
 
     #[test]
     fn neither_a_link_nor_the_folder_of_another_user_is_taken() {
-        let (place, user) = (tempfile::tempdir().unwrap(), user().unwrap());
+        let place = tempfile::tempdir().unwrap();
+        let user = user().unwrap();
         assert_eq!(private_folder(place.path(), user + 1), None);
         let link = place.path().join(format!("bonfire-kernels-{user}"));
         std::os::unix::fs::symlink(place.path(), link).unwrap();

@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn numbers_are_those_of_now_or_none() {
-        let (b, c) = (gpu(1, "GPU-b", Some(1)), gpu(2, "GPU-c", Some(2)));
+        let b = gpu(1, "GPU-b", Some(1));
+        let c = gpu(2, "GPU-c", Some(2));
         let both = || vec![b.clone(), c.clone()];
         check(both(), &both(), true, ("1,2", true));
         let moved_up = [gpu(0, "GPU-b", Some(0)), gpu(1, "GPU-c", Some(1))];

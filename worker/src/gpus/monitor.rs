@@ -78,7 +78,8 @@ impl GpuMonitor {
         for gpu in gpus {
             let (wake, woken) = mpsc::sync_channel(1);
             let state = Arc::new(Mutex::new(State::default()));
-            let (own, shared) = (gpu.clone(), Arc::clone(&state));
+            let own = gpu.clone();
+            let shared = Arc::clone(&state);
             let thread = std::thread::Builder::new().name("gpus".into());
             thread.spawn(move || watch(&own, &shared, &woken))?;
             all.insert(
@@ -278,11 +279,9 @@ mod tests {
             }
             read_amd(folder.path())
         };
-        let (load, memory, power) = (
-            "gpu_busy_percent",
-            "mem_info_vram_used",
-            "hwmon/hwmon3/power1_input",
-        );
+        let load = "gpu_busy_percent";
+        let memory = "mem_info_vram_used";
+        let power = "hwmon/hwmon3/power1_input";
         let idle = read([(load, "0\n"), (memory, "1\n"), (power, "50000000\n")]);
         let busy = read([(load, "90\n"), (memory, "7\n"), (power, "250000000\n")]);
         let expected = Reading {

@@ -96,7 +96,8 @@ impl Probe {
             let linked = toolkit.link_into(&links);
             linked.map_err(|error| format!("{}: {error}", links.display()))?;
             let (major, minor) = toolkit.version;
-            let (name, capability) = (&cuda.name, cuda.capability);
+            let name = &cuda.name;
+            let capability = cuda.capability;
             let mut libraries = links.join("lib").display().to_string();
             let others = std::env::var("LD_LIBRARY_PATH").ok();
             libraries.extend(others.filter(|o| !o.is_empty()).map(|o| format!(":{o}")));

@@ -121,7 +121,8 @@ impl Toolkit {
     /// Errors of the file system.
     pub fn link_into(&self, folder: &Path) -> io::Result<()> {
         let _ = fs::remove_dir_all(folder); // links from an earlier start
-        let (lib, include) = (folder.join("lib"), folder.join("include"));
+        let lib = folder.join("lib");
+        let include = folder.join("include");
         let link = |original: &Path, folder: &Path| {
             fs::create_dir_all(folder)?;
             let link = folder.join(original.file_name().unwrap_or_default());

@@ -88,10 +88,8 @@ impl Account {
         if fs::metadata("/proc/self/status").is_ok() {
             return Err(io::Error::other("the worker needs Linux 5.10 or later"));
         }
-        let (groups, same) = (
-            Vec::from_iter(self.groups.iter().map(|group| group.as_raw())),
-            u32::MAX,
-        );
+        let groups = Vec::from_iter(self.groups.iter().map(|group| group.as_raw()));
+        let same = u32::MAX;
         // SAFETY: the pointer is valid for that many ids. The functions of libc would change all threads.
         unsafe {
             Errno::result(libc::syscall(

@@ -57,8 +57,8 @@ pub enum FromTrial {
 
 /// Copies in both directions until the side of the trial has ended. Input that the trial no longer takes does not cut its output short.
 pub async fn relay(client: impl AsyncRead + AsyncWrite, trial: impl AsyncRead + AsyncWrite) {
-    let ((mut from_client, mut to_client), (mut from_trial, mut to_trial)) =
-        (split(client), split(trial));
+    let (mut from_client, mut to_client) = split(client);
+    let (mut from_trial, mut to_trial) = split(trial);
     let input = async {
         let _ = copy(&mut from_client, &mut to_trial).await;
         let _ = to_trial.shutdown().await;

@@ -36,7 +36,9 @@ impl Notes {
     /// the last checkpoint counts as complete. If the shell never prints that message, 143 is taken for the signal.
     fn parse(text: &str) -> Notes {
         let mut notes = Notes::default();
-        let (mut reports_sigterm, mut is_by_signal, mut earlier_kills) = (false, false, None);
+        let mut reports_sigterm = false;
+        let mut is_by_signal = false;
+        let mut earlier_kills = None;
         for line in text
             .split_inclusive('\n')
             .filter_map(|it| it.strip_suffix('\n'))
@@ -69,10 +71,8 @@ impl Notes {
 /// Whether a process is the launcher or one of its subshells. The id in the notes is no proof: it may be from another PID namespace, or
 /// have been reused.
 pub fn is_launcher(pid: u32, spool: &Path) -> bool {
-    let (folder, words) = (
-        launcher_folder(spool),
-        fs::read(format!("/proc/{pid}/cmdline")),
-    );
+    let folder = launcher_folder(spool);
+    let words = fs::read(format!("/proc/{pid}/cmdline"));
     let is_folder = |word: &[u8]| word == folder.as_os_str().as_bytes();
     words.is_ok_and(|words| words.split(|byte| *byte == 0).any(is_folder))
 }

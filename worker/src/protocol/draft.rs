@@ -56,10 +56,8 @@ pub fn add_parts(manifest: &mut CheckpointManifest, parts: [Vec<BlobRef>; 2]) {
         .zip(parts)
         .filter(|(_, chunks)| !chunks.is_empty())
     {
-        let (name, bytes) = (
-            name.to_owned(),
-            chunks.iter().map(|chunk| chunk.bytes).sum(),
-        );
+        let name = name.to_owned();
+        let bytes = chunks.iter().map(|chunk| chunk.bytes).sum();
         manifest.parts.push(CheckpointPart {
             name,
             bytes,

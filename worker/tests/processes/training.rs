@@ -29,7 +29,8 @@ train: { epochs: 4, seed: 3, log_every: 5 }
 /// Imports and prepares the digits dataset for a spec.
 fn digits(dir: &Path, order: &mut StartOrder) -> LocalData {
     let source = std::path::absolute("../configs/data/digits.csv").unwrap();
-    let (files, out) = (dir.join("files"), dir.join("prepared"));
+    let files = dir.join("files");
+    let out = dir.join("prepared");
     let imported = import(&source, &ImportOptions::default(), &files, &mut |_| true);
     let (dataset, ..) = imported.unwrap();
     order.dataset = Some(dataset.version);

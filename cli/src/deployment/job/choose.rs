@@ -30,7 +30,8 @@ pub(super) async fn choose(
     let mut spec = Spec::from_canonical(spec)
         .map_err(|_| Error::failed("the spec for retraining is from a later version"))?;
     let newest = documents::version_manifest(&client.fleet, name, None).await?;
-    let (mut joined_name, mut all) = (name.clone(), newest.clone());
+    let mut joined_name = name.clone();
+    let mut all = newest.clone();
     let is_program = spec.program.is_some() || served.is_program();
     if let Some(data) = &mut spec.data {
         if data.split.by == SplitBy::Time {
@@ -195,7 +196,8 @@ fn keep_columns_of(
     if data.image.is_some() || data.text.is_some() {
         return Ok(()); // the spec names the only column
     }
-    let (columns, views) = (served.columns()?, served.description.joined_views());
+    let columns = served.columns()?;
+    let views = served.description.joined_views();
     let reads: Vec<&str> = columns.columns().iter().map(|(name, _)| *name).collect();
     let is_given_up = |name: &str| given_up.contains(&glob::escape(name));
     let is_missing = |name: &&&str| !has(&all.columns, name) && !is_given_up(name);
@@ -227,7 +229,8 @@ fn keep_columns_of(
         return Err(Error::invalid(text).hint(hint));
     }
     let has_new_view = data.join.iter().any(|view| !views.contains(view));
-    let (listed, embedded) = (data.features.clone(), data.embed.clone());
+    let listed = data.features.clone();
+    let embedded = data.embed.clone();
     let is_kept = |name: &str| {
         reads.contains(&name)
             || embedded.contains_key(name)

@@ -171,7 +171,8 @@ async fn read(
     let names = columns.inputs.iter().copied().chain([columns.label]);
     let names = names.chain(optional.flatten().filter(has));
     let names: Vec<String> = names.map(str::to_owned).collect();
-    let (mut rows, mut index) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut index = 0;
     let blob = |digest: &Digest| files::path(folder, digest);
     bonfire_data::rows(dataset, &names, &blob, &mut |table| {
         let cells = |name: &str| table.iter().find(|(other, _)| other == name);

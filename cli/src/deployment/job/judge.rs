@@ -52,7 +52,8 @@ async fn evaluate_on(
 ) -> Result<Result<Evaluation, Error>, Error> {
     let rows = manifest_of(client, dataset).await?;
     let (scratch, _lock) = client.scratch()?;
-    let (folder, file) = (scratch.path(), scratch.path().join("held-out.csv"));
+    let folder = scratch.path();
+    let file = scratch.path().join("held-out.csv");
     files::fetch(client, &rows, folder).await?;
     files::write_rows(&rows, folder, TableWriter::create(&file)?)?;
     Ok(evaluate_written_rows(model, &file))

@@ -39,14 +39,16 @@ impl Transfer {
         match &mut self.mode {
             Mode::Quiet => {}
             Mode::Terminal => {
-                let (what, unit) = (self.what.clone(), self.unit);
+                let what = self.what.clone();
+                let unit = self.unit;
                 let bar = self.bar.get_or_insert_with(|| bar(&what, unit, total));
                 bar.set_position(done);
             }
             Mode::Lines { last } => {
                 if last.is_none_or(|at| at.elapsed() >= LINE_EVERY) {
                     *last = Some(Instant::now());
-                    let (what, unit) = (&self.what, self.unit);
+                    let what = &self.what;
+                    let unit = self.unit;
                     let text = format!("{what}: {}", amount(done, total, unit));
                     tell(&Kind::Transfer { done, total, unit }, &text);
                 }

@@ -123,7 +123,8 @@ async fn observe(
     signals: &mut Signals,
 ) -> io::Result<(Survey, Option<ExitStatus>)> {
     install_module(scratch)?;
-    let (work, mut variables) = (scratch.join("work"), Variables(worker_variables()));
+    let work = scratch.join("work");
+    let mut variables = Variables(worker_variables());
     variables.0.retain(|name, _| !name.starts_with("BONFIRE_"));
     variables.add_import_path(scratch);
     let create = |name| {
@@ -132,7 +133,8 @@ async fn observe(
             .create(true)
             .open(scratch.join(name))
     };
-    let (output, _) = (create("output")?, create("notes")?);
+    let output = create("output")?;
+    create("notes")?;
     let mut child = variables.command(&command[0].to_string_lossy());
     child
         .args(&command[1..])
@@ -153,11 +155,11 @@ async fn observe(
         .env(MARK, scratch)
         .env("PWD", &work)
         .spawn()?;
-    let (mut output, mut notes) = (
-        Tail::open(&scratch.join("output"))?,
-        Tail::open(&scratch.join("notes"))?,
-    );
-    let (mut survey, began, mut next_search) = (Survey::default(), Instant::now(), Instant::now());
+    let mut output = Tail::open(&scratch.join("output"))?;
+    let mut notes = Tail::open(&scratch.join("notes"))?;
+    let mut survey = Survey::default();
+    let began = Instant::now();
+    let mut next_search = Instant::now();
     loop {
         let is_stopped = tokio::time::timeout(LOOK_INTERVAL, signals.next())
             .await

@@ -37,8 +37,11 @@ pub(super) struct ProjectCopy {
 impl ProjectCopy {
     /// Copies the current folder.
     pub fn make(work: PathBuf) -> io::Result<ProjectCopy> {
-        let (root, scratch) = (std::env::current_dir()?, work.parent().unwrap_or(&work));
-        let (mut sizes, mut left_out, mut room) = (BTreeMap::new(), Vec::new(), BYTES_MAX);
+        let root = std::env::current_dir()?;
+        let scratch = work.parent().unwrap_or(&work);
+        let mut sizes = BTreeMap::new();
+        let mut left_out = Vec::new();
+        let mut room = BYTES_MAX;
         for (path, found) in walk(&root, scratch, false) {
             if found.is_dir() {
                 fs::create_dir_all(work.join(path))?;
@@ -68,7 +71,8 @@ impl ProjectCopy {
             )
         });
         for (path, &bytes) in files {
-            let (from, to) = (root.join(path), work.join(path));
+            let from = root.join(path);
+            let to = work.join(path);
             if stop_token().is_cancelled() {
                 return Err(io::ErrorKind::Interrupted.into());
             } else if bytes <= room {
@@ -192,7 +196,8 @@ impl ProjectCopy {
             .filter(|_| sizes.values().sum::<u64>() > BYTES_MAX)
         {
             entries.retain(|entry| !entry.starts_with(name));
-            let (name, size) = (name.display(), text::bytes(*bytes));
+            let name = name.display();
+            let size = text::bytes(*bytes);
             page.todo(format!("{name} has {size}, too much for files. Give the script its absolute path on a shared disk and list it in {IGNORE_FILE}, or set data.files and read $BONFIRE_DATA"));
         }
         if !entries.is_empty() {
@@ -229,7 +234,9 @@ fn walk(
     scratch: &Path,
     ignores: bool,
 ) -> impl Iterator<Item = (PathBuf, fs::Metadata)> + use<> {
-    let (mut walk, root, scratch) = (WalkBuilder::new(root), root.to_owned(), scratch.to_owned());
+    let mut walk = WalkBuilder::new(root);
+    let root = root.to_owned();
+    let scratch = scratch.to_owned();
     walk.standard_filters(false)
         .follow_links(true)
         .filter_entry(move |entry| entry.path() != scratch && !is_excluded(entry.path()));

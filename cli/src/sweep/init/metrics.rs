@@ -151,7 +151,8 @@ pub(super) fn guess(survey: &Survey, saves: usize) -> Vec<Metric> {
 
 /// All numbers with a label, and all columns of tables.
 fn printed(survey: &Survey) -> Vec<Metric> {
-    let (mut all, mut above) = (BTreeMap::<String, Metric>::new(), "");
+    let mut all = BTreeMap::<String, Metric>::new();
+    let mut above = "";
     for (number, line) in survey.lines.iter().enumerate() {
         for (name, pattern, value) in labelled(line).chain(cells(above, line)) {
             let name = name
@@ -177,7 +178,8 @@ fn printed(survey: &Survey) -> Vec<Metric> {
 /// The name, the pattern and the value of each.
 fn labelled(line: &str) -> impl Iterator<Item = (String, String, f64)> {
     LABELLED.captures_iter(line).filter_map(move |found| {
-        let (label, before) = (&found[1], &line[..found.get(0)?.start()]);
+        let label = &found[1];
+        let before = &line[..found.get(0)?.start()];
         // An earlier word of the line tells it from other lines with this label, such as those of the training or a summary.
         let earlier = || {
             before
@@ -193,14 +195,12 @@ fn labelled(line: &str) -> impl Iterator<Item = (String, String, f64)> {
         let between = escape(&found[2]);
         let between = Vec::from_iter(format!("^{between}$").split_whitespace()).join(r"\s*");
         let between = between[1..between.len() - 1].trim_end_matches(r"\s*");
-        let (space, mean) = (
-            if between.is_empty() { r"\s+" } else { r"\s*" },
-            if found.get(4).is_some() {
-                r"\S+ +\( *"
-            } else {
-                ""
-            },
-        );
+        let space = if between.is_empty() { r"\s+" } else { r"\s*" };
+        let mean = if found.get(4).is_some() {
+            r"\S+ +\( *"
+        } else {
+            ""
+        };
         let start = match context {
             Some(word) => format!(r"{word}\b.*?\b"),
             None if before.is_empty() && !has_word(label, "epoch") => r"(?:^|\]\W*)".to_owned(),
@@ -222,10 +222,8 @@ fn labelled(line: &str) -> impl Iterator<Item = (String, String, f64)> {
 
 /// The same for a row of numbers below a row of names.
 fn cells(above: &str, line: &str) -> Vec<(String, String, f64)> {
-    let (names, cells) = (
-        Vec::from_iter(above.split_whitespace()),
-        Vec::from_iter(line.split_whitespace()),
-    );
+    let names = Vec::from_iter(above.split_whitespace());
+    let cells = Vec::from_iter(line.split_whitespace());
     let is_name = |name: &&&str| name.starts_with(char::is_alphabetic);
     let width = names.iter().take_while(is_name).count().min(cells.len());
     if width < 3

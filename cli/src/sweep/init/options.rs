@@ -132,7 +132,8 @@ impl Options {
             ),
             _ => return,
         };
-        let (name, flag) = (setting.name.clone(), &setting.flags[0]);
+        let name = setting.name.clone();
+        let flag = &setting.flags[0];
         let evidence = match setting.way {
             Way::Wandb => format!("the script has read wandb.config.{name}"),
             Way::File if self.file.get_or_insert_with(|| flag.clone()) != flag => return,
@@ -267,10 +268,8 @@ fn written_in(command: &[String]) -> impl Iterator<Item = Setting> {
             ))
         };
         let (flag, value) = word.split_once('=').or_else(apart)?;
-        let (name, value) = (
-            flag.trim_start_matches(['-', '+']).to_owned(),
-            json!(value.parse::<f64>().ok()?),
-        );
+        let name = flag.trim_start_matches(['-', '+']).to_owned();
+        let value = json!(value.parse::<f64>().ok()?);
         Some(Setting {
             name,
             value,

@@ -19,7 +19,8 @@ done; shift; exec "$@""#;
 /// Links nothing, and returns `None`, if this machine allows no such namespace.
 pub(super) fn link(files: &[PathBuf], work: &Path) -> io::Result<Option<Vec<OsString>>> {
     // A view is read-only down to the next mount point, so each mount gets a view of its own.
-    let (mut roots, mut originals) = (BTreeMap::<_, PathBuf>::new(), Vec::new());
+    let mut roots = BTreeMap::<_, PathBuf>::new();
+    let mut originals = Vec::new();
     for file in files {
         let original = file.canonicalize()?;
         let found = statx(CWD, &original, AtFlags::empty(), StatxFlags::MNT_ID)?;

@@ -95,11 +95,9 @@ pub(super) fn convert(path: &Path) -> Result<Page, Error> {
                 .as_u64()
                 .map_or_else(|| default.to_owned(), |number| number.to_string())
         };
-        let (min, max, eta) = (
-            number("min_iter", "1"),
-            number("max_iter", "EPOCHS"),
-            number("eta", "3"),
-        );
+        let min = number("min_iter", "1");
+        let max = number("max_iter", "EPOCHS");
+        let eta = number("eta", "3");
         page.todo(format!("early_terminate counts logged values. With one in each epoch, it is scheduler: {{ kind: asha, min: {min}, max: {max}, eta: {eta} }}"));
     }
     page.line("  parameters:");
@@ -182,7 +180,8 @@ fn range_of(settings: &Value) -> Option<(String, bool)> {
             )
         });
     }
-    let (min, max) = (settings["min"].as_f64()?, settings["max"].as_f64()?);
+    let min = settings["min"].as_f64()?;
+    let max = settings["max"].as_f64()?;
     let implied = if settings["min"].is_i64() && settings["max"].is_i64() {
         "int_uniform"
     } else {

@@ -42,7 +42,8 @@ trait Canvas {
 }
 
 fn draw(chart: &Chart, canvas: &mut dyn Canvas) {
-    let (xs, ys) = (chart.range(|p| p.0), chart.range(|p| p.1));
+    let xs = chart.range(|p| p.0);
+    let ys = chart.range(|p| p.1);
     let x = |value: f64| LEFT + (value - xs.0) / (xs.1 - xs.0) * (WIDTH - LEFT - RIGHT);
     let y = |value: f64| HEIGHT - BOTTOM - (value - ys.0) / (ys.1 - ys.0) * (HEIGHT - TOP - BOTTOM);
     canvas.text((LEFT, 22.0), Anchor::Start, &chart.title, TEXT);
@@ -174,7 +175,8 @@ impl Canvas for Pixels {
                 for (dx, dy) in
                     (-reach..=reach).flat_map(|dx| (-reach..=reach).map(move |dy| (dx, dy)))
                 {
-                    let (px, py) = (x.round() as i64 + dx, y.round() as i64 + dy);
+                    let px = x.round() as i64 + dx;
+                    let py = y.round() as i64 + dy;
                     if (px as f64 - x).hypot(py as f64 - y) <= radius {
                         self.put(px, py, colour);
                     }
@@ -192,7 +194,8 @@ impl Canvas for Pixels {
             Anchor::Middle => length / 2,
             Anchor::End => length,
         };
-        let (left, top) = ((x * SCALE) as i64 - shift, (y * SCALE) as i64 - 8 * size);
+        let left = (x * SCALE) as i64 - shift;
+        let top = (y * SCALE) as i64 - 8 * size;
         for (index, character) in text.chars().enumerate() {
             let Some(glyph) = font8x8::BASIC_FONTS.get(character) else {
                 continue;
@@ -212,7 +215,8 @@ impl Canvas for Pixels {
 /// # Errors
 /// The image cannot be compressed.
 pub fn png(chart: &Chart) -> Result<Vec<u8>, png::EncodingError> {
-    let (width, height) = ((WIDTH * SCALE) as usize, (HEIGHT * SCALE) as usize);
+    let width = (WIDTH * SCALE) as usize;
+    let height = (HEIGHT * SCALE) as usize;
     let mut pixels = Pixels {
         width,
         height,

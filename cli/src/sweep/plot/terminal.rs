@@ -14,7 +14,8 @@ const DOTS: [[u8; 4]; 2] = [[0x01, 0x02, 0x04, 0x40], [0x08, 0x10, 0x20, 0x80]];
 const COLOURS: [u8; 6] = [33, 202, 70, 134, 161, 37];
 
 pub fn draw(chart: &Chart) -> String {
-    let (xs, ys) = (chart.range(|p| p.0), chart.range(|p| p.1));
+    let xs = chart.range(|p| p.0);
+    let ys = chart.range(|p| p.1);
     let mut cells = vec![[(0u8, 0u8); WIDTH]; HEIGHT];
     let colours = std::io::IsTerminal::is_terminal(&std::io::stdout());
     // Named lines come first in the list and are drawn last, on top of the others.
@@ -61,7 +62,8 @@ pub fn draw(chart: &Chart) -> String {
         }
         out.push('\n');
     }
-    let (first, last) = (number(xs.0), number(xs.1));
+    let first = number(xs.0);
+    let last = number(xs.1);
     let room = WIDTH.saturating_sub(first.len() + last.len());
     out.push_str(&format!("{:>MARGIN$} └{}\n", "", "─".repeat(WIDTH)));
     out.push_str(&format!(

@@ -119,12 +119,13 @@ pub(super) fn judge(
     other: Option<&Start>,
     warnings: &[WarningDocument],
 ) -> Vec<Check> {
-    let (metric, warned) = (&spec.objective.metric, |topic: &str| {
+    let metric = &spec.objective.metric;
+    let warned = |topic: &str| {
         warnings
             .iter()
             .find(|one| one.topic == topic)
             .map(|one| one.text.clone())
-    });
+    };
     let has_objective = !metric.is_empty();
     let objective = match first.values.last() {
         _ if !has_objective => Skipped("the spec has no objective"),

@@ -55,7 +55,8 @@ impl Issued {
 impl Authority {
     /// Opens or creates the authority of a data directory.
     pub(super) fn open(data: &Path) -> Result<Authority, StartError> {
-        let (path, key_path) = (data.join(AUTHORITY), data.join(AUTHORITY_KEY));
+        let path = data.join(AUTHORITY);
+        let key_path = data.join(AUTHORITY_KEY);
         let failed = |e: rcgen::Error| unusable(&path, &e);
         let parameters = parameters();
         let key = if path.exists() {

@@ -78,9 +78,11 @@ mod tests {
     #[test]
     fn a_new_certificate_is_used_once_both_files_are_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let (chain, key) = (dir.path().join("chain.pem"), dir.path().join("key.pem"));
+        let chain = dir.path().join("chain.pem");
+        let key = dir.path().join("key.pem");
         let generate = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-        let (old, new) = (generate("old"), generate("new"));
+        let old = generate("old");
+        let new = generate("new");
         fs::write(&chain, old.cert.pem()).unwrap();
         fs::write(&key, old.signing_key.serialize_pem()).unwrap();
         let mut custom = CustomCertificate::open((chain.clone(), key.clone())).unwrap();

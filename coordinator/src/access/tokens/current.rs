@@ -85,7 +85,8 @@ impl Tokens {
     }
 
     pub(super) fn read(data: &Path, fleet: Token) -> Tokens {
-        let (named, submitters) = (BTreeMap::new(), BTreeMap::new());
+        let named = BTreeMap::new();
+        let submitters = BTreeMap::new();
         let tokens = Tokens(Arc::new(Inner {
             data: data.to_owned(),
             files: Mutex::default(),
@@ -155,7 +156,8 @@ impl Tokens {
     pub(crate) fn update(&self, now: WallMs) {
         let Inner { data, files, valid } = &*self.0;
         let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut fleet, mut problem) = (self.fleet(), String::new());
+        let mut fleet = self.fleet();
+        let mut problem = String::new();
         match read_token(&data.join(TOKEN)) {
             Ok(stored) if stored.expose() == fleet.expose() => {}
             Ok(stored) => {
@@ -229,7 +231,8 @@ mod tests {
     #[test]
     fn tokens_are_read_again_after_an_error() {
         let dir = tempfile::tempdir().unwrap();
-        let (tokens, path) = (open(dir.path()), dir.path().join(FILE));
+        let tokens = open(dir.path());
+        let path = dir.path().join(FILE);
         let token = create_token(dir.path(), "ann", Role::User, WallMs(5), None).unwrap();
         let text = fs::read(&path).unwrap();
         let write = |text: &[u8]| {

@@ -66,7 +66,8 @@ pub fn inherit_jobs(data: &Path) -> Result<BTreeSet<String>, TokensError> {
 
 /// Calls [`inherit_jobs`] if this directory is not the one in which a coordinator ran last.
 pub(crate) fn inherit_if_copied(data: &DataDir) -> Result<(), TokensError> {
-    let (path, identity) = (data.path().join(IDENTITY), data.identity());
+    let path = data.path().join(IDENTITY);
+    let identity = data.identity();
     match std::fs::read_to_string(&path) {
         Ok(stored) if stored == identity => return Ok(()),
         Ok(_) => drop(inherit_jobs(data.path())?),
@@ -138,7 +139,8 @@ mod tests {
             merge(other.path(), all(leader.path()).unwrap()).unwrap();
             stored(other.path()).unwrap()
         };
-        let (job, none) = (|| "a-1".to_owned(), JobChanges::default);
+        let job = || "a-1".to_owned();
+        let none = JobChanges::default;
         assert_eq!(
             stored_there(JobChanges {
                 created: vec![job()],

@@ -72,7 +72,8 @@ pub(crate) fn adopt(data: &Path, received: Rotation) -> Result<(), StartError> {
 }
 
 fn store(data: &Path, token: Token, mut replaced: Vec<String>) -> Result<(), StartError> {
-    let (path, token_file) = (data.join(FILE), data.join(TOKEN));
+    let path = data.join(FILE);
+    let token_file = data.join(TOKEN);
     let authority = read_token(&token_file)?.authority().map(str::to_owned);
     replaced.truncate(REPLACED_MAX);
     let text = serde_json::to_vec_pretty(&replaced).map_err(|e| io_error(&path, e.into()))?;

@@ -63,11 +63,9 @@ pub(super) async fn curves(
     let key = key.unwrap_or_else(|| sweep.spec.objective.metric.clone());
     let mut numbers: Vec<u32> = (0..sweep.next).collect();
     if is_sample {
-        let (cluster, wall, goal) = (
-            cluster.clone(),
-            context.clock.wall(),
-            sweep.spec.objective.goal,
-        );
+        let cluster = cluster.clone();
+        let wall = context.clock.wall();
+        let goal = sweep.spec.objective.goal;
         let sample = move || {
             let mut trials = view::sweep(&cluster, id, wall).map_or_else(Vec::new, |s| s.trials);
             view::keep_sample(&mut trials, goal);
@@ -206,7 +204,8 @@ pub(super) async fn importances(
     context: &Context,
     name: String,
 ) -> Result<Document, DocumentError> {
-    let (cluster, wall) = (context.app.snapshot().await?, context.clock.wall());
+    let cluster = context.app.snapshot().await?;
+    let wall = context.clock.wall();
     on_blocking_thread(move || {
         let revision = cluster.applied().0;
         let id = select::sweep(&cluster, &name)?;

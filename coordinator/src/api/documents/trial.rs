@@ -14,10 +14,12 @@ use crate::api::context::Context;
 /// Creates the document of a trial. Its artifacts include the files that the trial has logged through MLflow's client.
 pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
     let cluster = context.app.snapshot_of(sweep_of_trial(&text)).await?;
-    let (revision, submitter) = (cluster.applied().0, submitter());
+    let revision = cluster.applied().0;
+    let submitter = submitter();
     let find = move || Ok((select::trial(&cluster, &text)?, cluster, text));
     let (id, cluster, text) = on_blocking_thread(find).await?;
-    let (mut manifests, mut unlisted) = (BTreeMap::new(), Vec::new());
+    let mut manifests = BTreeMap::new();
+    let mut unlisted = Vec::new();
     let sets = cluster
         .sweep(id.sweep)
         .map_or(&[][..], |sweep| sweep.outputs(id.number));

@@ -54,7 +54,8 @@ impl Conditions {
 
     /// What may keep workers from joining, each with its remedy.
     pub(super) fn notices(&self, view: &View<'_>) -> Vec<String> {
-        let (mut notices, address) = (self.notices.clone(), self.address);
+        let mut notices = self.notices.clone();
+        let address = self.address;
         let has_workers = view.cluster.workers().next().is_some();
         if address.ip().is_loopback() && !has_workers && !view.is_for_command {
             notices.push(format!(

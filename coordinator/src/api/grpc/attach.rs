@@ -65,10 +65,8 @@ impl Attachments {
             }
         });
         let (id, worker) = found.await?.map_err(Status::failed_precondition)?;
-        let (request, (waiting, answer)) = (
-            getrandom::u64().map_err(|error| Status::internal(error.to_string()))?,
-            oneshot::channel(),
-        );
+        let request = getrandom::u64().map_err(|error| Status::internal(error.to_string()))?;
+        let (waiting, answer) = oneshot::channel();
         self.lock().retain(|_, other| !other.is_closed());
         self.lock().insert(request, waiting);
         context
@@ -85,7 +83,8 @@ impl Attachments {
         let (from_worker, to_worker) = answer.ok_or_else(|| {
             Status::failed_precondition("the worker of the trial has not answered")
         })?;
-        let ((to_client, outgoing), stop) = (mpsc::channel(QUEUE_MAX), context.stop.clone());
+        let (to_client, outgoing) = mpsc::channel(QUEUE_MAX);
+        let stop = context.stop.clone();
         tokio::spawn(async move {
             // A client that has nothing more to send may still read.
             let input = async {
@@ -107,10 +106,8 @@ impl Attachments {
         &self,
         mut from_worker: Streaming<Passage>,
     ) -> Result<Response<Outgoing>, Status> {
-        let (request, (to_worker, outgoing)) = (
-            first(&mut from_worker).await?.request,
-            mpsc::channel(QUEUE_MAX),
-        );
+        let request = first(&mut from_worker).await?.request;
+        let (to_worker, outgoing) = mpsc::channel(QUEUE_MAX);
         let joined = self
             .lock()
             .remove(&request)

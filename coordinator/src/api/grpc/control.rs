@@ -223,7 +223,8 @@ async fn send_changes(
     first: Document,
     documents: mpsc::Sender<Result<pb::Document, Status>>,
 ) {
-    let (mut applied, mut reported) = (context.app.changes(), context.tracker.changes());
+    let mut applied = context.app.changes();
+    let mut reported = context.tracker.changes();
     let mut sent = first.json.clone();
     let mut pause = WATCH_PAUSE_MIN;
     let mut next = Some(Ok(first.into()));

@@ -175,7 +175,8 @@ impl Worker for WorkerService {
         request: Request<pb::LeaseRequest>,
     ) -> Result<Response<pb::LeaseReply>, Status> {
         let request = LeaseRequest::try_from(request.into_inner())?;
-        let (key, dataset) = (request.key, request.dataset);
+        let key = request.key;
+        let dataset = request.dataset;
         let read = move |view: &View<'_>| Demand::of(view.cluster, key, dataset);
         let demand = self.context.app.read_local(read).await?;
         let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
@@ -276,7 +277,8 @@ impl Session {
     /// Receives messages until the stream ends. Must not stop reading before, because an unread stream blocks other streams of the
     /// connection.
     async fn receive(self, mut inbound: Streaming<pb::FromWorker>) {
-        let (worker, mut checks) = (self.worker, EventChecks::default());
+        let worker = self.worker;
+        let mut checks = EventChecks::default();
         loop {
             let next = tokio::select! {
                 next = inbound.message() => next,

@@ -178,7 +178,8 @@ async fn receive(
     if query.offset.saturating_add(content_length.unwrap_or(0)) > bytes_max {
         return too_large(bytes_max);
     }
-    let (blobs, offset) = (state.blobs.clone(), query.offset);
+    let blobs = state.blobs.clone();
+    let offset = query.offset;
     let stored = if content_length.is_some_and(|bytes| bytes <= SMALL_BLOB_BYTES_MAX) {
         // Small bodies are received completely before a blocking thread is used.
         let (bytes, end) = read_small_body(body).await;
@@ -257,7 +258,8 @@ fn write_blob(
         return Ok((Upload::AlreadyStored, bytes));
     }
     let mut writer = blobs.begin(digest, offset)?;
-    let (end, bytes) = (fill(&mut writer)?, writer.bytes());
+    let end = fill(&mut writer)?;
+    let bytes = writer.bytes();
     if let Upload::Complete = end {
         writer.finish()?;
     }

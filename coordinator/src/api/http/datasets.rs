@@ -85,7 +85,8 @@ async fn delete_view(
 ) -> Result<Json<DeletedDataset>, DeleteError> {
     let views = context.runs.read(runs::feature_views).await?;
     if views.get(&name).is_none() {
-        let (kind, text) = ("feature view", name);
+        let kind = "feature view";
+        let text = name;
         return Err(SelectError::None { kind, text }.into());
     }
     delete_dataset(State(context), Path(name)).await
@@ -110,7 +111,8 @@ async fn delete_dataset(
         return Err(DeleteError::Forbidden(refusal));
     }
     if all.is_none() && (!sources.contains_key(name) || claim == Claim::Free) {
-        let (kind, text) = ("dataset", name.to_owned());
+        let kind = "dataset";
+        let text = name.to_owned();
         return Err(SelectError::None { kind, text }.into());
     }
     let all = all.map_or(&[][..], Vec::as_slice);

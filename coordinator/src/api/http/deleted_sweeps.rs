@@ -81,7 +81,8 @@ pub(super) async fn free_reports(context: &Context, dry_run: bool) -> Result<u64
     let cluster = Arc::new(context.app.snapshot().await?);
     let mut bytes = 0;
     for (&journal, before) in cluster.library().segments() {
-        let (cluster, blobs) = (Arc::clone(&cluster), context.blobs.local.clone());
+        let cluster = Arc::clone(&cluster);
+        let blobs = context.blobs.local.clone();
         let before = before.digest;
         let written = spawn_blocking(move || without_deleted(&cluster, &blobs, before, dry_run));
         let (deleted_bytes, blob) = match written.await.map_err(failed)? {

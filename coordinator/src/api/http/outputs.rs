@@ -65,7 +65,9 @@ async fn terms(
     Json(Inquiry { mut writer, bytes }): Json<Inquiry>,
 ) -> Response {
     writer.id = context.restore_mark.attempt(writer.id);
-    let (id, blobs, limits) = (writer.id, &context.blobs, &context.limits);
+    let id = writer.id;
+    let blobs = &context.blobs;
+    let limits = &context.limits;
     let standing = match context
         .app
         .read(move |view| view.cluster.standing_of(&writer))
@@ -124,7 +126,8 @@ async fn store(context: &Context, delivery: Delivery) -> Result<(), CommandError
     }
     let _check = context.blobs.checks.begin().await;
     check_blobs_exist(context, delivery.blobs().collect()).await?;
-    let (delivery, at) = (Box::new(delivery), context.clock.wall());
+    let delivery = Box::new(delivery);
+    let at = context.clock.wall();
     context
         .app
         .propose(Command::Deliver { delivery, at })
@@ -147,18 +150,17 @@ pub(super) async fn packed_file(
         .blobs
         .find_packed(digest, manifests.await.ok()?)
         .await?;
-    let (range, length) = (
-        headers
-            .get(header::RANGE)
-            .and_then(|text| text.to_str().ok()),
-        file.content.bytes,
-    );
+    let range = headers
+        .get(header::RANGE)
+        .and_then(|text| text.to_str().ok());
+    let length = file.content.bytes;
     let Ok(part) = parse_range(range, length) else {
         return Some(range_outside(length));
     };
     let (from, bytes) = part.unwrap_or((0, length));
     let spans = manifest.spans(file.offset.saturating_add(from), bytes);
-    let ((sender, pieces), blobs) = (mpsc::channel(1), context.blobs.clone());
+    let (sender, pieces) = mpsc::channel(1);
+    let blobs = context.blobs.clone();
     tokio::spawn(async move {
         for (chunk, range) in spans {
             for start in range.clone().step_by(READ_BYTES as usize) {

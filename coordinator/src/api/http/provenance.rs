@@ -211,7 +211,8 @@ async fn repeat(
     path: TrialPath,
 ) -> Result<(StatusCode, Json<Submitted>), Response> {
     let found = Found::at(&context, path, false).await?;
-    let (sweep, trial) = (&found.sweep, &found.trial);
+    let sweep = &found.sweep;
+    let trial = &found.trial;
     if let Some(why) = repeat::obstacle(sweep, trial, found.is_hidden) {
         return Err(found.refuse(why));
     }

@@ -36,7 +36,8 @@ async fn start(
 ) -> Result<Json<Retraining>, HttpError> {
     loop {
         let stored = read(&context, name.clone()).await?;
-        let (deployment, rollout) = (&stored.deployment, stored.rollout.as_ref());
+        let deployment = &stored.deployment;
+        let rollout = stored.rollout.as_ref();
         let model = &deployment.model;
         if deployment.retrain.is_none() {
             return Err(invalid(format!(

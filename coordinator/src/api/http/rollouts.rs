@@ -54,7 +54,8 @@ async fn apply(
     change: RolloutChange,
 ) -> Result<Json<RolloutDocument>, HttpError> {
     let time = context.milliseconds();
-    let (user, model_name) = (caller().unwrap_or_default(), model.clone());
+    let user = caller().unwrap_or_default();
+    let model_name = model.clone();
     let write = match change {
         RolloutChange::Start {
             alias,

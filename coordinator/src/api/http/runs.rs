@@ -65,7 +65,8 @@ async fn list(
     Query(query): Query<ListQuery>,
 ) -> Result<Json<RunList>, HttpError> {
     context.trial_runs.update_for_reading().await?;
-    let (experiment, is_grouped) = (query.experiment, query.grouped);
+    let experiment = query.experiment;
+    let is_grouped = query.grouped;
     let search = Search {
         filter: query.filter,
         order: query.order.into_iter().collect(),

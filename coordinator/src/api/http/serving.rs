@@ -71,7 +71,8 @@ pub(super) fn routes() -> Router<Context> {
 
 /// The JSON document of a deployment, with its running servers.
 async fn document(context: &Context, mut deployment: Deployment) -> DeploymentDocument {
-    let (name, now) = (deployment.name.clone(), context.clock.now().now.0);
+    let name = deployment.name.clone();
+    let now = context.clock.now().now.0;
     let review = match Wanted::read(&name, &deployment.spec) {
         Ok(wanted) => deployments::review(&context.app, &context.replicas, name, Some(wanted))
             .await
@@ -138,7 +139,8 @@ async fn put(
 ) -> Result<Json<DeploymentDocument>, HttpError> {
     new.name.clone_from(&name);
     if let Err(error) = hidden_addresses::restore(&context, &mut new).await {
-        let (code, message) = (Code::Invalid, error.to_string());
+        let code = Code::Invalid;
+        let message = error.to_string();
         return Err(RunsError::from(Refusal { code, message }).into());
     }
     // Clients send back the sweep of a retraining that the leader has a record of. It must not be taken for one of an earlier version.
@@ -243,11 +245,14 @@ async fn forward(
         Some(query) => format!("{path}?{query}"),
         None => path.to_owned(),
     };
-    let (start, replicas) = (Instant::now(), &context.replicas);
+    let start = Instant::now();
+    let replicas = &context.replicas;
     let now = || context.clock.now().now.0;
-    let (mut route, mut open) = (Route::new(&name, body.len()), JoinSet::new());
+    let mut route = Route::new(&name, body.len());
+    let mut open = JoinSet::new();
     // `last_resort` is passed on if no other server does better.
-    let (mut last_resort, mut has_failed) = (None, false);
+    let mut last_resort = None;
+    let mut has_failed = false;
     loop {
         if let Some(replica) = replicas.next(&mut route, now()) {
             let Some(request) = build_request(&replica, &method, &path, &headers, &body) else {

@@ -82,7 +82,8 @@ fn only_records_join(new: &Value, old: &Value) -> bool {
             _ => (rest, Vec::new()),
         }
     };
-    let ((new_rest, new_joins), (old_rest, old_joins)) = (split(new), split(old));
+    let (new_rest, new_joins) = split(new);
+    let (old_rest, old_joins) = split(old);
     // A full list loses its oldest entry.
     let keeps_joins = new_joins.split_last().is_some_and(|(_, earlier)| {
         new_joins.len() >= old_joins.len() && old_joins.ends_with(earlier)

@@ -176,7 +176,8 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
         }
         CommandError::Problems(problems)
     })?;
-    let (mut problems, mut notices) = (written::needs_of_client(&spec), Notices::default());
+    let mut problems = written::needs_of_client(&spec);
+    let mut notices = Notices::default();
     let mut files = None;
     match (&mut spec.program, archive) {
         (Some(program), Some(mut archive)) => {
@@ -265,10 +266,12 @@ async fn lack_of_workers(context: &Context, spec: &Spec) -> Result<Option<Proble
 async fn store(context: &Context, blob: BlobRef, file: File) -> Result<(), Refused> {
     let body = Body::from_stream(ReaderStream::new(tokio::fs::File::from_std(file)));
     let headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, blob.bytes.into())]);
-    let (digest, query) = (Path(blob.digest.hex()), Query(UploadQuery { offset: 0 }));
+    let digest = Path(blob.digest.hex());
+    let query = Query(UploadQuery { offset: 0 });
     let response = match context.blobs.store.clone() {
         Some(store) => {
-            let (state, store) = (State(context.clone()), Extension(store));
+            let state = State(context.clone());
+            let store = Extension(store);
             let stored = stored_blobs::upload(state, store, digest, query, headers, body);
             stored.await.into_response()
         }

@@ -20,7 +20,8 @@ impl Client {
         &self,
         area: Area,
     ) -> Result<BTreeMap<Digest, Copies>, StoreFault> {
-        let (mut all, mut page_token) = (BTreeMap::new(), None);
+        let mut all = BTreeMap::new();
+        let mut page_token = None;
         loop {
             let mut objects = Vec::new();
             page_token = self
@@ -90,7 +91,8 @@ impl Store {
         let used = used.map_err(StoreFault::unavailable)?;
         let kept = self.kept(users).await?;
         let is_needed = |area, digest: &Digest| used.has(area, digest) || kept.has(area, digest);
-        let (mut digests, mut names) = (Vec::new(), Vec::new());
+        let mut digests = Vec::new();
+        let mut names = Vec::new();
         for (digest, copies) in files {
             let before = names.len();
             if is_needed(Area::Files, &digest) {
@@ -104,7 +106,9 @@ impl Store {
         self.delete(Area::Files, &digests, names).await?;
 
         let references = cluster.library().blobs();
-        let (mut digests, mut names, mut orphans) = (Vec::new(), Vec::new(), Vec::new());
+        let mut digests = Vec::new();
+        let mut names = Vec::new();
+        let mut orphans = Vec::new();
         for (digest, copies) in blobs {
             let before = names.len();
             if is_needed(Area::Blobs, &digest) {

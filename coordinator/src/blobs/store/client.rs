@@ -103,7 +103,8 @@ impl Client {
 
     /// The objects whose names start with `start`.
     pub(super) async fn list(&self, start: &str) -> Result<Vec<Object>, StoreFault> {
-        let (mut objects, mut page_token) = (Vec::new(), None);
+        let mut objects = Vec::new();
+        let mut page_token = None;
         loop {
             page_token = self.list_page(start, page_token, &mut objects).await?;
             if page_token.is_none() {
@@ -158,7 +159,8 @@ impl Client {
                 }
                 found => found?,
             };
-            let (e_tag, version) = (found.meta.e_tag.clone(), found.meta.version.clone());
+            let e_tag = found.meta.e_tag.clone();
+            let version = found.meta.version.clone();
             Ok(Some((
                 found.bytes().await?,
                 UpdateVersion { e_tag, version },
@@ -197,7 +199,8 @@ impl Client {
     }
 
     pub(super) async fn rename(&self, from: &str, to: &str) -> Result<(), StoreFault> {
-        let (from, to) = (self.path(from)?, self.path(to)?);
+        let from = self.path(from)?;
+        let to = self.path(to)?;
         let renamed = self.bucket.store.rename(&from, &to);
         self.call("write to", LONG_TIMEOUT, renamed).await
     }
@@ -241,7 +244,8 @@ impl Client {
         let (kind, reason) = match tokio::time::timeout(timeout, request).await {
             Ok(Ok(result)) => return Ok(result),
             Ok(Err(error)) => {
-                let (kind, explained) = (kind_of(&error.to_string()), bucket::explain(&error));
+                let kind = kind_of(&error.to_string());
+                let explained = bucket::explain(&error);
                 // Clients do that by themselves.
                 if explained.needs_only_retry {
                     (kind, explained.problem)

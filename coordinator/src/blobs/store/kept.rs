@@ -139,7 +139,8 @@ impl Kept {
     ) -> Result<Kept, StoreFault> {
         let objects = client.list(&format!("{FOLDER}/")).await?;
         let names: BTreeSet<String> = objects.into_iter().map(|object| object.name).collect();
-        let (now, mut kept) = (system_time().0, Kept::default());
+        let now = system_time().0;
+        let mut kept = Kept::default();
         for name in &names {
             let Some(time) = time_of(&name[FOLDER.len() + 1..]) else {
                 continue;

@@ -134,7 +134,8 @@ impl Lease {
     }
 
     async fn read_marker(&self, client: &Client) -> Result<Option<(Marker, Position)>, StoreFault> {
-        let (record, app) = (self.parts.attachment.record(), &self.parts.app);
+        let record = self.parts.attachment.record();
+        let app = &self.parts.app;
         // The marker is read first, so that this fleet already has its stamp if it wrote it.
         let Some(marker) = Marker::read(client).await? else {
             let has_blobs = app.read(|view| {
@@ -244,9 +245,11 @@ impl Lease {
     }
 
     async fn renew_regularly(&self) {
-        let (mut checked, mut written) = (Instant::now(), Instant::now());
+        let mut checked = Instant::now();
+        let mut written = Instant::now();
         // `has_uploads`: since the marker was written. `is_quiet`: as it was read last.
-        let (mut has_uploads, mut is_quiet) = (false, false);
+        let mut has_uploads = false;
+        let mut is_quiet = false;
         loop {
             tokio::time::sleep(BUSY_RENEW_PAUSE).await;
             let is_busy = self.has_uploads.swap(false, Ordering::Relaxed);

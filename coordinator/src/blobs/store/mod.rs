@@ -277,7 +277,8 @@ impl Store {
             let blob = known.blobs.entry(key).or_default();
             blob.uploading = blob.found.is_none().then_some(copy);
         }
-        let (client, name) = (self.client().await?, copy.name(Area::Blobs, index));
+        let client = self.client().await?;
+        let name = copy.name(Area::Blobs, index);
         let address = client.sign_put(&name, checksum).await?;
         Ok(address.map_or(PieceUpload::Unsigned, PieceUpload::SendTo))
     }
@@ -293,7 +294,8 @@ async fn in_parallel<I, T: Send + 'static, F>(
 where
     F: Future<Output = Result<T, StoreFault>> + Send + 'static,
 {
-    let (mut items, mut running) = (items.into_iter(), JoinSet::new());
+    let mut items = items.into_iter();
+    let mut running = JoinSet::new();
     loop {
         for item in items.by_ref().take(limit - running.len()) {
             running.spawn(task(item));

@@ -45,7 +45,8 @@ pub(crate) struct BlobCopy {
 impl BlobCopy {
     /// The name of a piece.
     pub(super) fn name(&self, area: Area, index: u64) -> String {
-        let (folder, digest) = (area.folder(), self.digest.hex());
+        let folder = area.folder();
+        let digest = self.digest.hex();
         let BlobCopy { upload, bytes, .. } = self;
         format!("{folder}{digest}.{upload:016x}.{bytes}.{index}")
     }
@@ -105,7 +106,8 @@ impl Copies {
                     modified: 0,
                 });
             }
-            let (pieces, range) = (&mut copies[position], piece_range(copy.bytes, index.into()));
+            let pieces = &mut copies[position];
+            let range = piece_range(copy.bytes, index.into());
             let is_damaged = object.name.ends_with(DAMAGED);
             pieces.usable += u64::from(object.bytes == range.end - range.start && !is_damaged);
             pieces.modified = pieces.modified.max(object.modified);
@@ -140,7 +142,8 @@ impl Copies {
 
     pub(super) fn into_names(self) -> impl Iterator<Item = String> {
         self.0.into_iter().flat_map(|pieces| {
-            let (area, copy) = (pieces.area, pieces.copy);
+            let area = pieces.area;
+            let copy = pieces.copy;
             pieces.objects.into_iter().map(move |(index, is_damaged)| {
                 copy.name(area, index.into()) + if is_damaged { DAMAGED } else { "" }
             })
@@ -207,7 +210,8 @@ mod tests {
             assert_eq!(copies(&[&all[1..]]).complete(Area::Blobs), None);
         }
         let bytes = PIECE_BYTES + 1;
-        let (one, other) = (pieces(copy(1, bytes), 0), pieces(copy(2, bytes), 0));
+        let one = pieces(copy(1, bytes), 0);
+        let other = pieces(copy(2, bytes), 0);
         assert_eq!(
             copies(&[&one[..1], &other[1..]]).complete(Area::Blobs),
             None
@@ -216,7 +220,8 @@ mod tests {
 
     #[test]
     fn short_and_damaged_pieces_do_not_count_but_are_deleted() {
-        let (mut short, mut damaged) = (pieces(copy(1, 5), 0), pieces(copy(2, 5), 0));
+        let mut short = pieces(copy(1, 5), 0);
+        let mut damaged = pieces(copy(2, 5), 0);
         short[0].bytes = 4;
         damaged[0].name.push_str(DAMAGED);
         let found = copies(&[&short, &damaged]);
@@ -250,7 +255,9 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let names = |objects: &[Object]| objects.iter().map(|o| o.name.clone()).collect::<Vec<_>>();
-        let (older, old, new) = (at(3, 1), at(2, 5), at(1, 20));
+        let older = at(3, 1);
+        let old = at(2, 5);
+        let new = at(1, 20);
         assert_eq!(surplus(&[&older, &old, &new]), names(&old));
         let of_files = copies(&[&older, &old, &new]).into_surplus(Area::Files, 10);
         assert_eq!(of_files.collect::<Vec<_>>(), names(&older));

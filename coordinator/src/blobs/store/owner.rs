@@ -221,7 +221,8 @@ async fn check_unused(client: &Client) -> Result<(), StoreFault> {
             .any(|area| object.name.starts_with(area.folder()));
         (object.bytes > 0 || is_blob) && ![PROBE, MARKER].contains(&object.name.as_str())
     };
-    let (mut objects, mut page) = (Vec::new(), None);
+    let mut objects = Vec::new();
+    let mut page = None;
     loop {
         // A page may be empty although more follow.
         page = client.list_page("", page, &mut objects).await?;

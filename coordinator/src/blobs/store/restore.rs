@@ -150,7 +150,8 @@ pub(crate) async fn restore_store(
         let _ = std::fs::remove_dir_all(data.join(kept::FOLDER));
     }
 
-    let (total, mut done) = (needed.len() as u64, 0);
+    let total = needed.len() as u64;
+    let mut done = 0;
     let copy = |name| copy_patiently(source.clone(), store.clone(), name);
     let count = |((area, digest), is_copied)| {
         match is_copied {

@@ -68,7 +68,8 @@ impl Store {
         blob: BlobRef,
         mut file: tokio::fs::File,
     ) -> Result<(), StoreFault> {
-        let (mut writer, mut buffer) = (self.writer(area, blob).await?, vec![0; READ_BYTES]);
+        let mut writer = self.writer(area, blob).await?;
+        let mut buffer = vec![0; READ_BYTES];
         loop {
             let read = file.read(&mut buffer).await;
             match read.map_err(StoreFault::unavailable)? {
@@ -135,7 +136,8 @@ impl Writer {
 
     async fn send_piece(&mut self) -> Result<(), StoreFault> {
         self.store.note_wanted(self.area, self.copy.digest);
-        let (name, piece) = (self.copy.name(self.area, self.index), &mut self.piece);
+        let name = self.copy.name(self.area, self.index);
+        let piece = &mut self.piece;
         let client = self.store.client().await?;
         client.put(&name, std::mem::take(piece).into()).await?;
         self.index += 1;
@@ -143,7 +145,8 @@ impl Writer {
     }
 
     fn mismatch(&self) -> StoreFault {
-        let (expected, found) = (self.copy.digest.short(), digest(&self.hash).short());
+        let expected = self.copy.digest.short();
+        let found = digest(&self.hash).short();
         let text = format!("the bytes sent as blob {expected} have the digest {found}");
         StoreFault::new(FaultKind::Damaged, text)
     }
@@ -162,7 +165,8 @@ impl Reader {
         // The bytes may have changed on their way, so they are read again.
         let mut again = self.store.reader(self.area, self.copy, 0..self.copy.bytes);
         while again.next_unverified().await?.is_some() {}
-        let (client, name) = (self.store.client().await?, self.copy.name(self.area, 0));
+        let client = self.store.client().await?;
+        let name = self.copy.name(self.area, 0);
         let short = self.copy.digest.short();
         if !again.is_wrong() {
             let text = format!("blob {short} was damaged on its way from the store");

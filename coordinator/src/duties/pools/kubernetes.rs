@@ -243,7 +243,8 @@ fn read_list(objects: &[Value]) -> BTreeMap<String, JobState> {
     });
     let events: BTreeMap<_, _> = events.collect();
     let read = |job: &Value| {
-        let (name, full_name) = (job_name(job), job["metadata"]["name"].as_str());
+        let name = job_name(job);
+        let full_name = job["metadata"]["name"].as_str();
         let state = match pods.get(&name) {
             Some(pod) => {
                 let template = &job["spec"]["template"];
@@ -305,7 +306,8 @@ fn eviction(pod: &Value, template: &Value, event: Option<&str>) -> Option<Evicti
 /// A sidecar keeps a pod in the phase `Running` before and after its worker runs, so the worker's container counts first.
 fn pod_state(pod: &Value, template: &Value) -> JobState {
     let text = |value: &Value| value.as_str().map(str::to_owned);
-    let (status, worker) = (&pod["status"], worker_state(pod, template));
+    let status = &pod["status"];
+    let worker = worker_state(pod, template);
     let is_taken_away = condition(pod, "DisruptionTarget", "True").is_some()
         || !pod["metadata"]["deletionTimestamp"].is_null();
     let states = || worker.into_iter().chain(container_states(pod));

@@ -95,7 +95,8 @@ pub(super) fn last_lines(output: &[u8]) -> String {
 
 /// `None` if the file cannot be read.
 pub(super) fn last_lines_of(path: &Path) -> Option<String> {
-    let (mut file, mut bytes) = (File::open(path).ok()?, Vec::new());
+    let mut file = File::open(path).ok()?;
+    let mut bytes = Vec::new();
     let start = file
         .metadata()
         .ok()?

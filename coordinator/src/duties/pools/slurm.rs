@@ -82,7 +82,8 @@ fn classify(error: String) -> ClusterError {
 
 /// `squeue` or `scancel`, without the variables with which users make it see only some jobs, such as `SCANCEL_PARTITION`.
 fn unfiltered(program: &str) -> Command {
-    let (mut command, prefix) = (command(program), format!("{}_", program.to_uppercase()));
+    let mut command = command(program);
+    let prefix = format!("{}_", program.to_uppercase());
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with(&prefix) {
             command.env_remove(name);
@@ -112,7 +113,9 @@ pub(super) async fn stop(job: &str) -> Result<(), String> {
 fn read_list(text: &str) -> BTreeMap<String, JobState> {
     let read = |line: &str| {
         let mut fields = line.trim().strip_prefix(MARK)?.splitn(3, '|');
-        let (job, state, reason) = (fields.next()?, fields.next()?, fields.next()?);
+        let job = fields.next()?;
+        let state = fields.next()?;
+        let reason = fields.next()?;
         let reason = (reason != "None").then(|| reason.to_owned());
         let state = match state {
             "RUNNING" | "COMPLETING" | "SIGNALING" | "STAGE_OUT" | "RESIZING" => JobState::Running,

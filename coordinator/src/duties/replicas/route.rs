@@ -114,7 +114,8 @@ impl Traffic {
     pub(super) fn record_answer(&mut self, route: &Route, address: &str, now: u64) {
         for asked in &route.asked {
             if asked.address == address {
-                let (took, (longest, at)) = (now.saturating_sub(asked.at), self.longest);
+                let took = now.saturating_sub(asked.at);
+                let (longest, at) = self.longest;
                 if took >= longest || at + RECENT_MS <= now {
                     self.longest = (took, now);
                 }
@@ -145,7 +146,8 @@ mod tests {
 
     /// A deployment that has answered 100 bytes in this time, and a request that server a has got at the time 0.
     fn asked(took: u64, bytes: usize) -> (Traffic, Route) {
-        let (mut traffic, mut first) = (Traffic::default(), Route::new("d", 100));
+        let mut traffic = Traffic::default();
+        let mut first = Route::new("d", 100);
         let address = next(&mut traffic, &mut first, "", 0);
         traffic.record_answer(&first, &address, took);
         traffic.turn = 0;

@@ -33,7 +33,8 @@ fn path(dir: &Path) -> PathBuf {
 /// # Errors
 /// The disk cannot be written.
 pub(super) fn write(dir: &Path, journals: BTreeMap<u64, u64>) -> Result<(), StartError> {
-    let (path, format) = (path(dir), FORMAT);
+    let path = path(dir);
+    let format = FORMAT;
     let text = serde_json::to_vec(&JournalSizes { format, journals });
     write_private(&path, &text.map_err(|e| io_error(&path, e.into()))?)
 }
@@ -54,7 +55,8 @@ pub(super) fn check(dir: &Path, is_sealed: impl Fn(u64) -> bool) -> Result<(), S
         return damaged(path, "it is not a valid list of journal sizes".into());
     };
     if sizes.format != FORMAT {
-        let (found, known) = (sizes.format, FORMAT);
+        let found = sizes.format;
+        let known = FORMAT;
         return Err(StoreError::Format { path, found, known });
     }
     for (number, bytes) in sizes.journals {

@@ -307,7 +307,8 @@ mod tests {
     fn read(chain: Vec<(Series, Option<u64>)>) -> (Vec<(u64, f64)>, Vec<usize>) {
         let mut points = Points::open(chain).unwrap();
         let last: Vec<f64> = points.last_values().into_values().collect();
-        let (mut found, mut lengths) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut lengths = Vec::new();
         loop {
             let piece = points.next_piece().unwrap();
             if piece.is_empty() {

@@ -46,7 +46,8 @@ pub(crate) enum LogRange {
 impl LogRange {
     /// The places of the wanted lines of each attempt. `totals`: the numbers of their lines.
     fn select(&self, totals: BTreeMap<Attempt, usize>) -> BTreeMap<Attempt, Range<usize>> {
-        let (mut before, mut taken) = (0, 0);
+        let mut before = 0;
+        let mut taken = 0;
         let select = |(attempt, total): (Attempt, usize)| {
             let range = match self {
                 LogRange::From(from) => from.saturating_sub(before)..total,
@@ -79,7 +80,8 @@ impl Series {
             .map(|(segment, trial)| segment.log_lines(*trial));
         let unsealed = self.unsealed.iter().map(|reports| Ok(count_lines(reports)));
         // For each segment and journal, the places of its lines among those of their attempts.
-        let (mut totals, mut places) = (BTreeMap::new(), Vec::new());
+        let mut totals = BTreeMap::new();
+        let mut places = Vec::new();
         for counts in sealed.chain(unsealed) {
             let place = |(attempt, count): (Attempt, usize)| {
                 let total: &mut usize = totals.entry(attempt).or_default();
@@ -88,7 +90,8 @@ impl Series {
             };
             places.push(Vec::from_iter(counts?.into_iter().map(place)));
         }
-        let (wanted, mut entries) = (range.select(totals), Vec::new());
+        let wanted = range.select(totals);
+        let mut entries = Vec::new();
         let shared = |attempt: &Attempt, own: &Range<usize>| {
             own.start.max(wanted[attempt].start)..own.end.min(wanted[attempt].end)
         };

@@ -228,11 +228,9 @@ impl Writer {
         let Some((journal, reports)) = self.index.next_to_seal() else {
             return;
         };
-        let (blobs, stored_segments, jobs) = (
-            self.blobs.clone(),
-            self.stored_segments.clone(),
-            self.jobs.clone(),
-        );
+        let blobs = self.blobs.clone();
+        let stored_segments = self.stored_segments.clone();
+        let jobs = self.jobs.clone();
         let seal = move || match store(&blobs, &reports) {
             Ok(blob) => drop(stored_segments.send(StoredSegment { journal, blob })),
             Err(error) => {

@@ -94,7 +94,8 @@ impl Copies {
 
     /// The number of copies and of all added rows, unless chance explains them.
     pub fn found(&self) -> Option<(u64, u64)> {
-        let (rows, usual) = (self.rows as f64, self.usual);
+        let rows = self.rows as f64;
+        let usual = self.usual;
         let chance = 3.0 * (usual * (1.0 - usual) / rows).sqrt();
         let is_more = self.known as f64 / rows > usual + chance + TOLERANCE.min(usual);
         is_more.then_some((self.known, self.rows))

@@ -23,7 +23,8 @@ pub async fn fetch(client: &Client, dataset: &DatasetManifest, folder: &Path) ->
     let needed: u64 = missing.map(|blob| blob.bytes).sum();
     let free = bonfire_store::free_bytes(folder);
     if needed > free {
-        let (needed, free) = (text::bytes(needed), text::bytes(free));
+        let needed = text::bytes(needed);
+        let free = text::bytes(free);
         let parent = folder.parent().unwrap_or(folder).display();
         let text = format!(
             "this needs a copy of the rows ({needed}) in {parent}, where only {free} are free"

@@ -76,7 +76,8 @@ impl Import<'_> {
 
     /// Whether the files of the version may not fit into a folder.
     async fn may_fill(&self, client: &Client, folder: &Path) -> Result<bool, Error> {
-        let (source, mut progress) = (self.source.to_owned(), self.progress(client));
+        let source = self.source.to_owned();
+        let mut progress = self.progress(client);
         let task =
             tokio::task::spawn_blocking(move || bonfire_data::source_bytes(&source, &mut progress));
         let bytes = task.await.map_err(|e| ended_early(&e))?;
@@ -176,7 +177,8 @@ impl Import<'_> {
         folder: &Path,
         uploads: Option<&Uploads>,
     ) -> Result<Result<(DatasetManifest, Vec<Notice>, Vec<SkippedRow>), DataError>, Error> {
-        let (source, options) = (self.source.to_owned(), self.options.clone());
+        let source = self.source.to_owned();
+        let options = self.options.clone();
         let out = uploads.map_or_else(|| folder.into(), Uploads::output);
         let mut progress = self.progress(client);
         let mut task = tokio::task::spawn_blocking(move || {

@@ -148,7 +148,8 @@ impl Sql {
             .map(|n| quoted(n))
             .collect();
         let placeholders = vec!["?"; names.len()].join(", ");
-        let (table, names) = (quoted(name), names.join(", "));
+        let table = quoted(name);
+        let names = names.join(", ");
         let sql = format!("INSERT INTO {table} ({names}) VALUES ({placeholders})");
         let mut insert = self.connection.prepare(&sql).map_err(failed)?;
         self.connection.execute_batch("BEGIN").map_err(failed)?;
@@ -265,7 +266,8 @@ pub fn write(
     };
     let mut columns: Vec<WrittenColumn> = names.iter().map(column).collect();
     let mut writer = TableWriter::create(to)?;
-    let (mut block, mut count) = (empty(), 0);
+    let mut block = empty();
+    let mut count = 0;
     let mut rows = statement.query([]).map_err(invalid)?;
     while let Some(row) = rows.next().map_err(invalid)? {
         for (at, (_, cells)) in block.iter_mut().enumerate() {

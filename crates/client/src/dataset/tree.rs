@@ -51,12 +51,11 @@ pub async fn import(
     let versions = earlier_versions(client, name, &from).await?;
     let (scratch, _lock) = client.scratch()?;
     let journals = Journals::open(client, &from, scratch.path());
-    let (earlier, journal) = (journals.earlier.clone(), journals.own.clone());
-    let (folder, stop, reporter) = (
-        scratch.path().to_owned(),
-        client.stop.clone(),
-        client.reporter,
-    );
+    let earlier = journals.earlier.clone();
+    let journal = journals.own.clone();
+    let folder = scratch.path().to_owned();
+    let stop = client.stop.clone();
+    let reporter = client.reporter;
     let run = move |store: &FleetStore| {
         let import = Import {
             source: &*source,
@@ -193,14 +192,17 @@ pub async fn export(client: &Client, tree: &FileTree, to: &Path) -> Result<(), E
     let (scratch, _lock) = crate::scratch::create(beside)?;
     let free = bonfire_store::free_bytes(scratch.path());
     if tree.bytes > free {
-        let (needed, free) = (text::bytes(tree.bytes), text::bytes(free));
+        let needed = text::bytes(tree.bytes);
+        let free = text::bytes(free);
         let to = to.display();
         return Err(Error::failed(format!(
             "{to}: the files need {needed}, and {free} are free"
         )));
     }
     let unfinished = scratch.path().join("files");
-    let (tree, folder, reporter) = (tree.clone(), unfinished.clone(), client.reporter);
+    let tree = tree.clone();
+    let folder = unfinished.clone();
+    let reporter = client.reporter;
     FleetStore::run(client, move |store| {
         let mut index = Index::default();
         for part in &tree.index {
@@ -208,7 +210,8 @@ pub async fn export(client: &Client, tree: &FileTree, to: &Path) -> Result<(), E
         }
         let unpacker = Unpacker::new(&index, &folder)?;
         let total: u64 = index.packs().iter().map(|pack| pack.blob.bytes).sum();
-        let (mut transfer, mut done) = (reporter.transfer("exporting", "bytes"), 0);
+        let mut transfer = reporter.transfer("exporting", "bytes");
+        let mut done = 0;
         for (number, pack) in index.packs().iter().enumerate() {
             unpacker.unpack(number, &mut Cursor::new(store.get(pack.blob)?))?;
             done += pack.blob.bytes;
@@ -261,7 +264,8 @@ pub async fn compare(
     before: &FileTree,
     after: &FileTree,
 ) -> Result<Difference, Error> {
-    let (before, after) = (before.clone(), after.clone());
+    let before = before.clone();
+    let after = after.clone();
     FleetStore::run(client, move |store| files::compare(&before, &after, store)).await
 }
 

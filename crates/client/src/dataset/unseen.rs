@@ -98,8 +98,10 @@ fn has_same_labels(rows: &[Row], seen: &[Row]) -> bool {
 pub fn hold_out(labelled: usize, new: &[Row]) -> Result<RowSet, String> {
     let count = (new.len() / 2).min(labelled / 5).min(ROWS_MAX);
     if count < ROWS_MIN {
-        let (all, new) = (text::count(labelled as u64, "labelled row"), new.len());
-        let (all_min, new_min) = (5 * ROWS_MIN, 2 * ROWS_MIN);
+        let all = text::count(labelled as u64, "labelled row");
+        let new = new.len();
+        let all_min = 5 * ROWS_MIN;
+        let new_min = 2 * ROWS_MIN;
         return Err(format!(
             "of {all}, {new} are new to the served version; a comparison needs {all_min}, with {new_min} new ones"
         ));

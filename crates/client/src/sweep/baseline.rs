@@ -37,7 +37,8 @@ impl Baseline {
         labels: impl Iterator<Item = (Target, Vec<f32>)>,
     ) -> Option<Baseline> {
         let metric = Metric::of_valid_key(metric)?;
-        let (mut ids, mut values) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut values = Vec::new();
         let mut weights = Vec::new();
         for (block, of_block) in labels {
             weights.extend(of_block);
@@ -149,7 +150,8 @@ fn of_values(metric: Metric, std: f64, values: &[f32], weights: &[f32]) -> Optio
 
 /// Describes the baseline on the validation rows of the best trial, as the mean over its folds. `None` if there is none, or the fleet cannot tell.
 pub async fn describe(client: &Client, sweep: &SweepDocument) -> Option<String> {
-    let (best, metric) = (sweep.best.as_ref()?, &sweep.objective.metric);
+    let best = sweep.best.as_ref()?;
+    let metric = &sweep.objective.metric;
     let trial = documents::trial(&client.fleet, &best.trial).await.ok()?;
     let spec = documents::trial_spec(&trial.spec, &best.trial).ok()?;
     spec.data

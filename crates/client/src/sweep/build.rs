@@ -51,7 +51,8 @@ pub async fn run(
             "build.command has failed ({status}), so nothing is submitted"
         )));
     }
-    let (product, name) = (folder.join(&build.product), &build.product);
+    let product = folder.join(&build.product);
+    let name = &build.product;
     let refuse = |why: String| {
         let remedy = "name the file that build.command makes; Cargo puts it below CARGO_TARGET_DIR, or else in the root of the workspace";
         problem("build.product", format!("{why}: {remedy}"))

@@ -27,7 +27,8 @@ struct Texts<'a> {
 
 fn texts_of(spec: &Spec) -> Vec<Texts<'_>> {
     let of_model = || {
-        let (text, network) = (spec.data.as_ref()?.text.as_ref()?, spec.model.network()?);
+        let text = spec.data.as_ref()?.text.as_ref()?;
+        let network = spec.model.network()?;
         Some(Texts {
             column: &text.column,
             context: text.context,

@@ -96,7 +96,8 @@ impl Files {
         program: &Program,
         without_hidden: bool,
     ) -> Result<Files, (Option<usize>, String)> {
-        let (root, folder) = (root_of(folder, program), canonical(folder));
+        let root = root_of(folder, program);
+        let folder = canonical(folder);
         let listed = program
             .files
             .iter()

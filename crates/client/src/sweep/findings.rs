@@ -86,10 +86,8 @@ async fn copies_note(
         Equality::Copy => MEDIA_BYTES_MAX,
         _ => BYTES_MAX,
     };
-    let (part, valid_part) = (
-        part_of(dataset, bytes),
-        valid.map(|valid| part_of(valid, bytes)),
-    );
+    let part = part_of(dataset, bytes);
+    let valid_part = valid.map(|valid| part_of(valid, bytes));
     let found = copies::fingerprints(client, spec, (&part, valid_part.as_ref()), folder);
     let found = found.await.ok()?;
     let mut copies = Copies::new(found.training, equality);

@@ -46,7 +46,8 @@ pub fn is_in_home(file: &SpecFile) -> bool {
 
 /// Doubles braces, so that none is taken for a placeholder. A closing brace without an opening one stands for itself.
 pub fn escape(argument: &str) -> String {
-    let (mut escaped, mut open) = (String::new(), 0_usize);
+    let mut escaped = String::new();
+    let mut open = 0_usize;
     for character in argument.chars() {
         if character == '{' || (character == '}' && open > 0) {
             open = if character == '{' { open + 1 } else { open - 1 };

@@ -108,7 +108,8 @@ fn is_left_out(files: &Files, path: &Path) -> bool {
     walk.standard_filters(false)
         .follow_links(true)
         .filter_entry(|entry| !is_excluded(entry.path()));
-    let (mut sent, mut left_out) = (0, 0);
+    let mut sent = 0;
+    let mut left_out = 0;
     for entry in walk.build().take(ENTRIES_MAX).filter_map(Result::ok) {
         let file = entry.metadata().ok().filter(fs::Metadata::is_file);
         let bytes = file.map_or(0, |file| file.len());

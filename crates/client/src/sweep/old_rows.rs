@@ -67,7 +67,8 @@ async fn why_maybe_older(
     options: &ImportOptions,
     (newest, times): (&DatasetDocument, &[String]),
 ) -> Result<Option<String>, Error> {
-    let (name, source) = (&newest.name, &newest.source);
+    let name = &newest.name;
+    let source = &newest.source;
     if !is_same_file(path, Path::new(source)) {
         return Ok(Some(format!(
             "the newest version of {name} is from {source}"
@@ -127,7 +128,8 @@ fn why_stale(
         return None;
     }
     if path.is_some() && rows.rows < newest.rows {
-        let (count, more) = (text::count(rows.rows, "row"), newest.rows);
+        let count = text::count(rows.rows, "row");
+        let more = newest.rows;
         return Some(format!(
             "it has {count}, and the newest version of {name} has {more}"
         ));
@@ -185,7 +187,8 @@ pub(super) async fn import(
     import: Import<'_>,
     check: impl Fn(&DatasetManifest) -> Result<(), Error>,
 ) -> Result<(String, DatasetManifest), Error> {
-    let (name, source) = (import.name, import.source.display());
+    let name = import.name;
+    let source = import.source.display();
     let remedy = format!("To replace it: bonfire dataset add {source} --name {name}");
     let mut stale = None;
     let accept = async |rows: &DatasetManifest| {

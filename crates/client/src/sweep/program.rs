@@ -238,7 +238,8 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
 
 /// A program with the values of the variables that it takes from this shell, and a problem for each one that is not set.
 fn with_shell(written: &Program) -> (Program, Vec<Problem>) {
-    let (mut program, mut problems) = (written.clone(), Vec::new());
+    let mut program = written.clone();
+    let mut problems = Vec::new();
     for name in &written.env_names {
         match std::env::var(name) {
             Ok(value) => _ = program.env.insert(name.clone(), value),

@@ -109,7 +109,8 @@ impl Times<'_> {
 
     /// A note if the label changes with the time, which the split keeps from the model.
     fn lost_trend(&self, time: &Column, has_trend: &dyn Fn(&str) -> bool) -> Option<String> {
-        let (name, label) = (&time.name, self.completed.label.as_ref()?);
+        let name = &time.name;
+        let label = self.completed.label.as_ref()?;
         let advice = self
             .keeping(name)
             .filter(|_| name != label && has_trend(name))?;
@@ -120,8 +121,10 @@ impl Times<'_> {
 
     /// A note if trees get both the time of the split and its month, and the label has a trend. Without the month, they would miss seasons.
     fn trend_in_months(&self, time: &Column, has_trend: &dyn Fn(&str) -> bool) -> Option<String> {
-        let (data, name) = (self.completed, &time.name);
-        let (label, (first, last)) = (data.label.as_ref()?, self.days(time)?);
+        let data = self.completed;
+        let name = &time.name;
+        let label = data.label.as_ref()?;
+        let (first, last) = self.days(time)?;
         let has_month = data.date_columns().contains(name) && last - first >= ELEVEN_MONTHS_DAYS;
         (self.is_for_trees && has_month && data.features.contains(name) && has_trend(name)).then(|| format!(
             "trees learn a part of the trend of {label:?} from the month, so their predictions may fall back towards an earlier level in later months, most at the turn of a year. Train again as new rows come; if the label depends on no part of the date, data.dates: [] avoids this"
@@ -170,7 +173,8 @@ impl Times<'_> {
 
     /// A note if numbers are read as dates such as 20240131, although some are none. They may be placeholders, or all may be codes.
     fn non_dates(&self, column: &Column) -> Option<String> {
-        let (data, name) = (self.completed, &column.name);
+        let data = self.completed;
+        let name = &column.name;
         if !data.reads_digit_dates(column) {
             return None;
         }
@@ -194,7 +198,8 @@ impl Times<'_> {
 
     /// A note if the dates cover twelve months, and yet the month is no feature.
     fn lost_month(&self, column: &Column) -> Option<String> {
-        let (data, name) = (self.completed, &column.name);
+        let data = self.completed;
+        let name = &column.name;
         let (first, last) = self.days(column)?;
         let month = |days: f64| {
             let digits = digits_of_days(days) as i64;

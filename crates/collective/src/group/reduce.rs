@@ -84,7 +84,8 @@ impl Group {
         let exchange = move || {
             self.check_cancelled()?;
             let mut header = Header { nodes, scalars };
-            let (mut values, mut scalars) = (Vec::with_capacity(length), None);
+            let mut values = Vec::with_capacity(length);
+            let mut scalars = None;
             for chunk in receiver {
                 let start = values.len();
                 values.extend(chunk.first().into_iter().flatten());
@@ -131,10 +132,12 @@ impl Group {
     ) -> Result<Option<Vec<f64>>, GroupError> {
         self.check_cancelled()?;
         if rest.iter().any(|values| values.len() != total.len()) {
-            let (left, right) = (total.len(), rest.first().map_or(0, Vec::len));
+            let left = total.len();
+            let right = rest.first().map_or(0, Vec::len);
             return Err(crate::ReduceError::Length { left, right }.into());
         }
-        let (mut header, mut scalars) = (header.clone(), None);
+        let mut header = header.clone();
+        let mut scalars = None;
         for range in chunks(total.len()) {
             let rest: Vec<&[f32]> = rest.iter().map(|v| &v[range.clone()]).collect();
             let chunk = &mut total[range];

@@ -323,13 +323,15 @@ use protobuf::ProtobufEnum as _;
 #[test]
 fn invalid_messages_cannot_crash_the_node() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
-    let (mut passed, mut fatal) = (0, 0);
+    let mut passed = 0;
+    let mut fatal = 0;
     for round in 0..300 {
         let mut log = MemoryLog::new();
         let config = HostConfig::new(1, vec![1, 2, 3], round);
         let (mut host, mut outputs) = Host::open(config, log.recover().unwrap(), Nothing).unwrap();
         for _ in 0..100 {
-            let (mut stored_batch, mut has_failed) = (None, false);
+            let mut stored_batch = None;
+            let mut has_failed = false;
             for output in outputs.drain(..) {
                 match output {
                     Output::Persist(batch) => {

@@ -60,7 +60,8 @@ impl<S: StateMachine> Host<S> {
     }
 
     fn check_proposal(&self, data: &[u8]) -> Result<(), Refusal> {
-        let (bytes, bytes_max) = (data.len() as u64, self.config.proposal_bytes_max);
+        let bytes = data.len() as u64;
+        let bytes_max = self.config.proposal_bytes_max;
         if !self.is_leading() {
             let leader = self.known_leader();
             Err(Refusal::NotLeader { leader })

@@ -66,10 +66,8 @@ impl Recovered {
     pub(crate) fn into_view(self, voters: &[u64]) -> LogView {
         let snapshot = self.snapshot.unwrap_or_default();
         let metadata = snapshot.get_metadata();
-        let (base, mut conf_state) = (
-            (metadata.index, metadata.term),
-            metadata.get_conf_state().clone(),
-        );
+        let base = (metadata.index, metadata.term);
+        let mut conf_state = metadata.get_conf_state().clone();
         if base.0 == 0 {
             conf_state = ConfState::from((voters.to_vec(), Vec::new()));
             conf_state.voters.sort_unstable();

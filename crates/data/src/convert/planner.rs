@@ -200,7 +200,8 @@ impl ColumnPlanner<'_> {
 
     /// The error for one of a few other values among dates, if the user needs the dates.
     fn mistaken_date(&self, name: &str, profile: &ColumnProfile) -> Option<DataError> {
-        let (example, dates) = (profile.first_non_date.as_ref()?, &profile.dates);
+        let example = profile.first_non_date.as_ref()?;
+        let dates = &profile.dates;
         let text = example.text.trim();
         // A word, such as `never`, may be meant as a category.
         let is_impossible = self.options.refuses_impossible_dates

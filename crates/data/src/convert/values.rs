@@ -221,7 +221,8 @@ pub(crate) fn text_as_number(cell: &str, plan: &ColumnPlan) -> Result<Option<f64
 }
 
 fn inexact(value: &str, plan: &ColumnPlan) -> String {
-    let (value, advice) = (excerpt(value), set_type(&plan.name, "categorical"));
+    let value = excerpt(value);
+    let advice = set_type(&plan.name, "categorical");
     format!(
         "{value} cannot be stored exactly as a 64-bit float: {advice} to keep it as text, or numeric to round it"
     )

@@ -47,9 +47,12 @@ pub fn compare(
     after: &FileTree,
     store: &dyn Store,
 ) -> Result<Difference, DataError> {
-    let (before, after) = (without(before, after), without(after, before));
-    let (mut old_ones, mut new_ones) = (entries_of(&before, store), entries_of(&after, store));
-    let (mut old, mut new) = (old_ones.next().transpose()?, new_ones.next().transpose()?);
+    let only_before = without(before, after);
+    let only_after = without(after, before);
+    let mut old_ones = entries_of(&only_before, store);
+    let mut new_ones = entries_of(&only_after, store);
+    let mut old = old_ones.next().transpose()?;
+    let mut new = new_ones.next().transpose()?;
     let mut difference = Difference::default();
     loop {
         let order = match (&old, &new) {

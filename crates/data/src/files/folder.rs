@@ -217,7 +217,8 @@ fn name_of(path: &Path) -> Result<&str, DataError> {
 
 /// Waits if a file has just been changed. Otherwise it could change again after it is read, and keep its stamp.
 fn wait_for_next_tick(metadata: &Metadata) {
-    let (seconds, nanos) = (metadata.ctime(), metadata.ctime_nsec());
+    let seconds = metadata.ctime();
+    let nanos = metadata.ctime_nsec();
     let tick = if nanos == 0 { COARSE_TICK } else { TICK };
     let changed = Duration::new(seconds.unsigned_abs(), nanos as u32);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();

@@ -100,7 +100,8 @@ impl Import<'_> {
             return Err(DataError::source(Path::new(&self.source.name()), problem));
         }
         if !self.is_in_place && listing.bytes > BYTES_MAX {
-            let (tib, most) = (listing.bytes as f64 / (1_u64 << 40) as f64, BYTES_MAX >> 40);
+            let tib = listing.bytes as f64 / (1_u64 << 40) as f64;
+            let most = BYTES_MAX >> 40;
             let problem = format!(
                 "{tib:.1} TiB, but a dataset can have {most}: import its folders one by one, and name them all in data.files"
             );
@@ -166,7 +167,8 @@ impl Import<'_> {
         let pool = pool
             .build()
             .map_err(|e| DataError::request(e.to_string()))?;
-        let (journal, store) = (FrameWriter::create(journal)?, self.store);
+        let journal = FrameWriter::create(journal)?;
+        let store = self.store;
         // The next pack is filled while one is uploaded. Its files wait in the queue.
         let (jobs, queue) = sync_channel(1);
         let packer = Packer {
@@ -194,12 +196,14 @@ impl Import<'_> {
         limits: Limits,
         go_on: &mut dyn FnMut() -> Result<(), DataError>,
     ) -> Result<(DatasetManifest, RowProblems), DataError> {
-        let (mut tree, mut problems) = (FileTree::default(), RowProblems::default());
+        let mut tree = FileTree::default();
+        let mut problems = RowProblems::default();
         tree.place = self.is_in_place.then(|| self.source.root());
         let mut blobs = BTreeSet::<BlobRef>::new();
         let mut version = blake3::Hasher::new();
         version.update(TAG);
-        let (mut part, mut samples) = (Vec::<Entry>::new(), 0);
+        let mut part = Vec::<Entry>::new();
+        let mut samples = 0;
         let mut entries = read_journal(self.journal)?.peekable();
         while let Some(entry) = entries.next().transpose()? {
             let path = entry.file.path.as_bytes();
@@ -254,7 +258,8 @@ fn pack_all(
     mut packer: Packer<'_>,
 ) -> Result<Tally, DataError> {
     let mut files = listing.sorted()?;
-    let (mut steps, mut bytes) = (Vec::new(), 0);
+    let mut steps = Vec::new();
+    let mut bytes = 0;
     while let Some(file) = files.take_next()? {
         let mut earlier = known.take(&file.path)?;
         let is_same = |old: &Entry| {

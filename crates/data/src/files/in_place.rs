@@ -55,7 +55,8 @@ pub(super) fn describe(source: &dyn Source, file: &Listed) -> Result<(Entry, u64
             "it has just changed: add it when it is complete",
         )),
     };
-    let (mut stored, pack) = (Stored::of(file), pack_of(source, file));
+    let mut stored = Stored::of(file);
+    let pack = pack_of(source, file);
     if is_parquet(&file.path) {
         stored.pieces = row_groups(file.bytes, read)?;
     }
@@ -119,10 +120,8 @@ pub fn read_in_place(
         file.as_raw_fd()
     ))?)?;
     let mut bytes = vec![0; (range.end - range.start) as usize];
-    let (read, now) = (
-        file.read_exact_at(&mut bytes, range.start),
-        file.metadata()?,
-    );
+    let read = file.read_exact_at(&mut bytes, range.start);
+    let now = file.metadata()?;
     let is_same = Pack::in_place(path, now.len(), stamps::shared(&now)) == pack;
     is_same.then(|| read.map(|()| bytes)).transpose()
 }

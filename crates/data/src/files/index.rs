@@ -125,7 +125,8 @@ impl Index {
 
     /// The number of the file with this path.
     pub fn find(&self, path: &str) -> Option<usize> {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
             match self.file(middle).path.cmp(path) {
@@ -145,11 +146,13 @@ impl Index {
     /// Where some bytes of a file are, in their order. The range is cut at the end of the file.
     pub fn spans(&self, number: usize, range: Range<u64>) -> Vec<Span> {
         let file = self.file(number);
-        let (mut at, end) = (range.start, range.end.min(file.bytes));
+        let mut at = range.start;
+        let end = range.end.min(file.bytes);
         let mut spans = Vec::new();
         while at < end {
             let size = self.packs[file.packs[0] as usize].data_bytes;
-            let (nth, offset) = ((file.offset + at) / size, (file.offset + at) % size);
+            let nth = (file.offset + at) / size;
+            let offset = (file.offset + at) % size;
             let bytes = (size - offset).min(end - at);
             spans.push(Span {
                 pack: self.packs[file.packs[nth as usize] as usize],

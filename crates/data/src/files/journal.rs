@@ -55,7 +55,9 @@ fn read_frame(file: &mut BufReader<File>) -> io::Result<Option<Vec<u8>>> {
     if file.fill_buf()?.is_empty() {
         return Ok(None);
     }
-    let (mut length, mut expected, mut frame) = ([0; 8], [0; 8], Vec::new());
+    let mut length = [0; 8];
+    let mut expected = [0; 8];
+    let mut frame = Vec::new();
     file.read_exact(&mut length)?;
     file.read_exact(&mut expected)?;
     let mut rest = file.by_ref().take(u64::from_le_bytes(length));

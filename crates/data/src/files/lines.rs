@@ -32,15 +32,14 @@ pub(super) fn pieces(path: &str, content: impl Read) -> Vec<Piece> {
 }
 
 fn cut(text: impl Read, piece_bytes: u64) -> io::Result<Vec<Piece>> {
-    let (mut text, mut line) = (BufReader::with_capacity(1 << 16, text), Vec::new());
-    let (mut pieces, mut piece) = (
-        Vec::new(),
-        Piece {
-            rows: 0,
-            offset: 0,
-            bytes: 0,
-        },
-    );
+    let mut text = BufReader::with_capacity(1 << 16, text);
+    let mut line = Vec::new();
+    let mut pieces = Vec::new();
+    let mut piece = Piece {
+        rows: 0,
+        offset: 0,
+        bytes: 0,
+    };
     loop {
         line.clear();
         let bytes = text

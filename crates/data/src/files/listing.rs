@@ -45,8 +45,10 @@ impl Listing {
         progress: &mut dyn FnMut(u64) -> Result<(), DataError>,
     ) -> Result<Listing, DataError> {
         let name = PathBuf::from(source.name());
-        let (mut runs, mut run) = (Vec::new(), Vec::new());
-        let (mut files, mut bytes) = (0, 0);
+        let mut runs = Vec::new();
+        let mut run = Vec::new();
+        let mut files = 0;
+        let mut bytes = 0;
         let notes = source.list(&mut |file| {
             (files, bytes) = (files + 1, bytes + file.bytes);
             if files > FILES_MAX {

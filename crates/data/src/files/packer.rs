@@ -74,7 +74,8 @@ impl Packer<'_> {
         if self.is_in_place {
             return self.add_in_place(steps);
         }
-        let (source, limits) = (self.source, self.limits);
+        let source = self.source;
+        let limits = self.limits;
         let read = |step: &Step| match step {
             Step::Read(file, _) if file.bytes <= limits.small_bytes => read_small(source, file),
             _ => Ok(None),
@@ -296,7 +297,9 @@ impl LargeFile<'_, '_> {
     }
 
     fn read_pack(&mut self, is_parsed: bool) -> Result<bool, DataError> {
-        let (source, file, offset) = (self.packer.source, self.file, self.offset);
+        let source = self.packer.source;
+        let file = self.file;
+        let offset = self.offset;
         let pack_bytes = self.packer.limits.pack_bytes;
         let range_bytes = pack_bytes.div_ceil(RANGES);
         self.unparsed = Cursor::default();

@@ -54,7 +54,8 @@ pub(super) type Entries<'a> = Box<dyn Iterator<Item = Result<Entry, DataError>> 
 
 /// A part and its details.
 pub(super) fn encode(entries: Vec<Entry>) -> Result<[Vec<u8>; 2], DataError> {
-    let (mut part, mut details) = (Part::default(), Vec::new());
+    let mut part = Part::default();
+    let mut details = Vec::new();
     let mut shared = HashMap::new();
     for entry in entries {
         let next = part.packs.len() as u32;
@@ -111,7 +112,8 @@ impl Part {
         let Part { packs, files } = self;
         let files = files.into_iter().zip(details.chunks(DETAIL_BYTES));
         let entries = files.map(|((file, own), detail)| {
-            let (mut digest, mut stamp) = ([0; 32], [0; 8]);
+            let mut digest = [0; 32];
+            let mut stamp = [0; 8];
             digest.copy_from_slice(&detail[..32]);
             stamp.copy_from_slice(&detail[32..]);
             Entry {

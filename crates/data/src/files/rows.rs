@@ -64,8 +64,11 @@ pub(super) fn is_parquet(path: &str) -> bool {
 /// entry before it ends, so it includes the entries with its long name.
 pub(super) fn samples(archive: impl Read, length: u64) -> Option<Vec<u32>> {
     let mut archive = tar::Archive::new(archive);
-    let (mut samples, mut key) = (Vec::new(), None::<Vec<u8>>);
-    let (mut row_start, mut entry_end, mut file_end) = (0, 0, 0);
+    let mut samples = Vec::new();
+    let mut key = None::<Vec<u8>>;
+    let mut row_start = 0;
+    let mut entry_end = 0;
+    let mut file_end = 0;
     let blocks = |bytes: u64| u32::try_from(bytes / TAR_BLOCK_BYTES).ok();
     for entry in archive.entries().ok()? {
         let entry = entry.ok()?;
@@ -129,7 +132,8 @@ pub(super) fn row_groups(
 }
 
 fn piece_of(group: &RowGroupMetaData) -> Option<Piece> {
-    let (mut start, mut end) = (i64::MAX, 0);
+    let mut start = i64::MAX;
+    let mut end = 0;
     for column in group.columns() {
         // Some writers store 0 for a column without a dictionary.
         let dictionary = column.dictionary_page_offset().filter(|at| *at > 0);
@@ -168,7 +172,8 @@ impl RowProblems {
             .find(is_huge)
             .filter(|_| is_parquet(path))
         {
-            let (rows, mib) = (group.rows, group.bytes.div_ceil(1 << 20));
+            let rows = group.rows;
+            let mib = group.bytes.div_ceil(1 << 20);
             add(
                 &mut self.huge_groups,
                 format!("{path:?}: {rows} rows, {mib} MiB"),

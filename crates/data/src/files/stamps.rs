@@ -71,7 +71,8 @@ pub(super) fn shared(metadata: &Metadata) -> u64 {
 fn image(mount: &str) -> Option<u64> {
     let kind = mount.split_once(" - ")?.1;
     let (major, minor) = mount.split(' ').nth(2)?.split_once(':')?;
-    let (major, minor): (u64, u64) = (major.parse().ok()?, minor.parse().ok()?);
+    let major: u64 = major.parse().ok()?;
+    let minor: u64 = minor.parse().ok()?;
     let device = (major << 8) | (minor & 0xff) | ((minor >> 8) << 20);
     let is_image = IMAGES.iter().any(|image| kind.starts_with(image));
     is_image.then_some(device)
@@ -90,7 +91,8 @@ mod tests {
         ];
         let images = Vec::from_iter(mounts.into_iter().filter_map(image));
         assert_eq!(images, [0x703, 0x10_002c]);
-        let (stamps, recently) = (Stamps { images, salt: 5 }, 1_700_000_000);
+        let stamps = Stamps { images, salt: 5 };
+        let recently = 1_700_000_000;
         assert_eq!(stamps.salt_for(0x801, recently), 0);
         assert_eq!(stamps.salt_for(0x801, 0), 5);
         assert_eq!(stamps.salt_for(0x703, recently), 5);

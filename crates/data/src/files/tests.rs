@@ -44,7 +44,8 @@ impl Store for World {
         if self.puts_left.fetch_sub(1, Ordering::Relaxed) == 0 {
             return Err(DataError::request("the store is full"));
         }
-        let (digest, length) = (Digest::of(&bytes), bytes.len() as u64);
+        let digest = Digest::of(&bytes);
+        let length = bytes.len() as u64;
         self.blobs.lock().unwrap().insert(digest, bytes);
         Ok(BlobRef {
             digest,
@@ -217,7 +218,8 @@ fn only_changed_files_are_read_and_uploaded() {
     let second = world.import(Some(&first));
     world.check(&second, &files);
     assert_eq!(second.read_files, 3);
-    let (old, new) = (world.index(&first), world.index(&second));
+    let old = world.index(&first);
+    let new = world.index(&second);
     let uploaded = new.packs().iter().filter(|p| !old.packs().contains(p));
     assert_eq!(uploaded.map(|pack| pack.data_bytes).sum::<u64>(), 3_006);
     assert_eq!(world.import(None).manifest.version, second.manifest.version);

@@ -95,7 +95,8 @@ impl Pipeline {
         let all = concat_batches(&self.schema, &self.rest)
             .map_err(|e| DataError::request(e.to_string()))?;
         self.rest.clear();
-        let (mut start, rows) = (0, all.num_rows());
+        let mut start = 0;
+        let rows = all.num_rows();
         while start < rows {
             let length = (rows - start).min(self.block_rows);
             let block = all.slice(start, length);

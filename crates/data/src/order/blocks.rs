@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_window_reads_only_its_blocks() {
-        let (rows, window) = (10 * BLOCK_ROWS + 17, 3);
+        let rows = 10 * BLOCK_ROWS + 17;
+        let window = 3;
         let order = BlockOrder::new(rows, window, 5).epoch(0);
         let blocks: std::collections::BTreeSet<u64> = (0..2 * BLOCK_ROWS)
             .map(|p| order.row(p) / BLOCK_ROWS)

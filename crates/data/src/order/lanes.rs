@@ -141,9 +141,12 @@ impl LaneEpoch {
 
     /// Steps 2 and 3: the place in the sequence from which a position takes its row.
     fn place(&self, position: u64) -> u64 {
-        let (order, batches) = (&self.order, &self.order.batches);
-        let (batch, window) = (self.batch(position), self.window(position));
-        let (first, end) = (order.first_batch(window), order.first_batch(window + 1));
+        let order = &self.order;
+        let batches = &self.order.batches;
+        let batch = self.batch(position);
+        let window = self.window(position);
+        let first = order.first_batch(window);
+        let end = order.first_batch(window + 1);
         // The last batch of the epoch has its own size, and so other cuts.
         let (full_batches, last_size) = match end == batches.count {
             true => (end - first - 1, batches.last_size()),
@@ -159,19 +162,19 @@ impl LaneEpoch {
         let lane = part_of(in_batch, LANES, size);
         let per_batch = cut(lane + 1, batches.size) - cut(lane, batches.size);
         let taken = (batch - first) * per_batch + in_batch - cut(lane, size);
-        let (start, end) = (stretch(lane), stretch(lane + 1));
+        let start = stretch(lane);
+        let end = stretch(lane + 1);
         let rows = Permutation::new(end - start, key(&[self.row_key, window * LANES + lane]));
         first * batches.size + start + rows.apply(taken)
     }
 
     /// Step 1: the stored chunk at an index of the sequence. The hands are about the windows, which end with steps instead of chunks.
     fn chunk(&self, index: u64) -> u64 {
-        let (chunks, hands) = (self.order.chunks, self.order.windows);
+        let chunks = self.order.chunks;
+        let hands = self.order.windows;
         let hand = part_of(index, hands, chunks);
-        let (start, end) = (
-            part_start(hand, hands, chunks),
-            part_start(hand + 1, hands, chunks),
-        );
+        let start = part_start(hand, hands, chunks);
+        let end = part_start(hand + 1, hands, chunks);
         let round =
             Permutation::new(end - start, key(&[self.chunk_key, hand])).apply(index - start);
         // Each round deals the next `hands` stored chunks. The last one deals the rest, to the hands that are one chunk larger.

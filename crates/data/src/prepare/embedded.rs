@@ -124,12 +124,11 @@ impl ColumnNetwork {
     ) -> Result<(), (usize, String)> {
         let encodings = std::slice::from_ref(&*embedded.input);
         let input = embedded.input.input().unwrap_or(InputShape::Features(0));
-        let (mut encoder, format) = (
-            Encoder::new(encodings, &input),
-            InputFormat::of(&input, encodings),
-        );
+        let mut encoder = Encoder::new(encodings, &input);
+        let format = InputFormat::of(&input, encodings);
         encoder.tokenizer.clone_from(&self.tokenizer);
-        let (row_bytes, width) = (encoder.bytes.max(1), embedded.centre.len().max(1));
+        let row_bytes = encoder.bytes.max(1);
+        let width = embedded.centre.len().max(1);
         let rows_max = if self.tokenizer.is_some() {
             TEXTS_MAX
         } else {
@@ -143,7 +142,8 @@ impl ColumnNetwork {
             let mut bytes = vec![0; part.num_rows() * row_bytes];
             let encoded = encoder.encode(0, &values, is_filled, &mut bytes, row_bytes);
             encoded.map_err(|(row, problem)| (first + row, problem))?;
-            let (mut input, mut filled) = (format.empty(), Vec::new());
+            let mut input = format.empty();
+            let mut filled = Vec::new();
             for (row, bytes) in bytes.chunks_exact(row_bytes).enumerate() {
                 if is_filled(row) {
                     format.append(&mut input, bytes);

@@ -108,7 +108,8 @@ impl Encoder {
             InputShape::Image(sides) => (sides.iter().product::<u32>() as usize, 0),
             InputShape::Bytes { context } => (0, *context as usize),
         };
-        let (mut bytes, mut width) = (0, 0);
+        let mut bytes = 0;
+        let mut width = 0;
         let column = |encoding: &Encoding| {
             let (numbers, size) = match encoding {
                 Encoding::Image { .. } => (pixels, 4),

@@ -45,7 +45,8 @@ pub struct FeatureJob<'a> {
 
 /// The keys of the pieces of a dataset with that many rows, in their order. The last piece has none, since it completes the whole.
 pub fn feature_piece_keys(preparation: &Preparation, rows: u64) -> Vec<Digest> {
-    let (key, size) = (preparation.key().hex(), piece_rows(rows));
+    let key = preparation.key().hex();
+    let size = piece_rows(rows);
     let ends = (1..rows.div_ceil(size)).map(|pieces| pieces * size);
     ends.map(|end| Digest::of(format!("{key} rows {}..{end}", end - size).as_bytes()))
         .collect()
@@ -109,7 +110,8 @@ fn prepare_pieces(
     };
     let name = encoding.column().to_owned();
     let column = column_index(dataset, &name, "data")?;
-    let (encodings, features) = (vec![encoding], network.architecture.features());
+    let encodings = vec![encoding];
+    let features = network.architecture.features();
     let decoder = Decoder {
         encoder: Encoder::open(&encodings, &input, job.blob)?,
         format: InputFormat::of(&input, &encodings),
@@ -153,7 +155,8 @@ fn prepare_pieces(
         let mut writer = PartWriter::new(empty.row_bytes);
         let end = skipped + whole.train.rows + size;
         while let Some(Decoded { first, rows, input }) = current.take_if(|next| next.first < end) {
-            let (slice, mut next) = (slices.next()?, None);
+            let slice = slices.next()?;
+            let mut next = None;
             let computed = rayon::in_place_scope(|scope| {
                 scope.spawn(|_| next = slice.map(|slice| decoder.decode(&slice)));
                 compute(input, rows)

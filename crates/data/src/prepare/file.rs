@@ -454,7 +454,8 @@ impl EncodedRows {
     fn read_values(&mut self, batch: &RecordBatch) -> Result<RecordBatch, DataError> {
         let mut arrays = batch.columns().to_vec();
         for (index, column) in self.columns.iter().enumerate() {
-            let (accepted, tally) = (self.encoder.accepted(index), &mut self.tallies[index]);
+            let accepted = self.encoder.accepted(index);
+            let tally = &mut self.tallies[index];
             let encoding = &self.model.encodings[index];
             match (encoding.kind(), Values::of(batch, *column, 1)) {
                 (ColumnKind::Numeric, Some(Values::Numbers(numbers))) => {

@@ -97,7 +97,8 @@ fn lines(
     column: usize,
     blob: BlobPath<'_>,
 ) -> Result<Vec<u64>, DataError> {
-    let (mut blocks, mut found) = (BlockReader::new(dataset, blob, &[column]), Vec::new());
+    let mut blocks = BlockReader::new(dataset, blob, &[column]);
+    let mut found = Vec::new();
     while let Some((_, block)) = blocks.next()? {
         if let Some(values) = Values::of(&block, 0, 1) {
             let rows = (0..block.num_rows()).filter(|row| !values.text(*row).trim().is_empty());

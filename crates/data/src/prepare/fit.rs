@@ -275,7 +275,8 @@ fn most_frequent(counts: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
 
 /// Mean and standard deviation for standardising. The latter is 1 for a constant column.
 pub(super) fn mean_and_std(moments: &Moments, column: &str) -> Result<(f64, f64), DataError> {
-    let (mean, std) = (moments.mean, moments.std());
+    let mean = moments.mean;
+    let std = moments.std();
     if !mean.is_finite() || !std.is_finite() {
         return Err(DataError::request(format!(
             "column {column}: its values are too large to be standardised"

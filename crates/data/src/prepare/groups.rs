@@ -46,7 +46,8 @@ pub(super) fn parts(
     for (key, rows) in keys.iter().zip(numbers.values().chain(texts.values())) {
         *sizes.entry(*key).or_insert(0) += rows;
     }
-    let (distinct, parts) = (sizes.len() as u64, split.parts());
+    let distinct = sizes.len() as u64;
+    let parts = split.parts();
     if distinct < parts {
         let what = split.by.name();
         let values = match distinct {
@@ -125,7 +126,9 @@ pub(super) fn random_order(groups: usize, split: &Split) -> Vec<usize> {
 ///
 /// Selects at least one group and leaves at least `left_min`.
 fn select(free: &mut Vec<usize>, rows: &[u64], target: u64, left_min: usize) -> Vec<usize> {
-    let (mut selected, mut left, mut sum) = (Vec::new(), Vec::new(), 0);
+    let mut selected = Vec::new();
+    let mut left = Vec::new();
+    let mut sum = 0;
     let selected_max = free.len().saturating_sub(left_min);
     for group in free.drain(..) {
         match sum + rows[group] <= target && selected.len() < selected_max {
@@ -151,7 +154,8 @@ fn select(free: &mut Vec<usize>, rows: &[u64], target: u64, left_min: usize) -> 
 /// rows is closest to the share.
 fn by_time(rows: &[u64], split: &Split) -> Vec<RowPart> {
     let mut parts = vec![RowPart::Unused; rows.len()];
-    let (mut start, mut end) = (0, rows.len());
+    let mut start = 0;
+    let mut end = rows.len();
     for (i, (part, target)) in targets(rows, split).into_iter().enumerate() {
         let later_parts = split.parts() as usize - i - 1;
         let count_max = (end - start).saturating_sub(later_parts);
@@ -178,7 +182,8 @@ fn by_time(rows: &[u64], split: &Split) -> Vec<RowPart> {
 
 /// The number of first entries, at least one, whose sum is closest to `target`.
 fn count_for<'a>(rows: impl Iterator<Item = &'a u64>, target: u64) -> usize {
-    let (mut sum, mut count) = (0_u64, 0);
+    let mut sum = 0_u64;
+    let mut count = 0;
     for rows in rows {
         if count > 0 && (sum + rows).abs_diff(target) >= sum.abs_diff(target) {
             break;

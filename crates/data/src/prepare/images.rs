@@ -149,7 +149,8 @@ impl<'a> Images<'a> {
         else {
             return Err(invalid());
         };
-        let (schema, mut columns) = (block.schema(), block.columns().to_vec());
+        let schema = block.schema();
+        let mut columns = block.columns().to_vec();
         for (field, values) in schema.fields().iter().zip(&mut columns) {
             let Some(images) = values.as_binary_opt::<i64>() else {
                 continue;
@@ -223,7 +224,8 @@ impl<'a> Images<'a> {
         out: &mut OutputDir,
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<String, DataError> {
-        let (mut pixel_files, mut checksums) = (Vec::new(), Checksums::new());
+        let mut pixel_files = Vec::new();
+        let mut checksums = Checksums::new();
         for result in decoded {
             let (pixels, of_pixels, _) = read_decoded(result)?;
             pixel_files.extend(pixels.files);
@@ -236,7 +238,8 @@ impl<'a> Images<'a> {
             blobs,
         };
         let total = files.iter().map(|(_, rows)| rows.end - rows.start).sum();
-        let (mut written, mut done) = (Written::default(), 0);
+        let mut written = Written::default();
+        let mut done = 0;
         for (index, rows) in files {
             let part = StoredRows {
                 files: &parts(numbered).nth(*index).ok_or_else(invalid)?.files,
@@ -245,14 +248,16 @@ impl<'a> Images<'a> {
                 blobs,
             };
             // What follows the number in each row: its target, and perhaps its weight.
-            let (mut numbers, mut ends) = (Vec::new(), Vec::new());
+            let mut numbers = Vec::new();
+            let mut ends = Vec::new();
             part.read(&Vec::from_iter(rows.clone()), &mut |row| {
                 let (number, end) = row.split_first_chunk().ok_or_else(invalid)?;
                 numbers.push(u64::from_le_bytes(*number));
                 ends.push(end.to_vec());
                 Ok(())
             })?;
-            let (mut writer, mut ends) = (PartWriter::new(self.row_bytes(numbered)), ends.iter());
+            let mut writer = PartWriter::new(self.row_bytes(numbered));
+            let mut ends = ends.iter();
             images.read(&numbers, &mut |image| {
                 let end = ends.next().ok_or_else(invalid)?;
                 writer.write(out, &[image, end.as_slice()].concat())?;
@@ -270,7 +275,8 @@ impl<'a> Images<'a> {
         numbered: PreparedManifest,
         written: &[String],
     ) -> Result<PreparedManifest, DataError> {
-        let (mut files, mut checksums) = (Vec::new(), Checksums::new());
+        let mut files = Vec::new();
+        let mut checksums = Checksums::new();
         for result in written {
             let one: Written = serde_json::from_str(result).map_err(|_| invalid())?;
             files.extend(one.0);

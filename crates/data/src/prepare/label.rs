@@ -98,7 +98,8 @@ impl Counts {
             .iter()
             .find(|n| needs_both && counts.get(*n).is_some_and(|c| *c < 2))
         {
-            let (classes, rows) = (names.len(), counts.values().sum::<u64>());
+            let classes = names.len();
+            let rows = counts.values().sum::<u64>();
             let problem = format!(
                 "label: class {name} of column {column} has one row, which cannot be in both train and valid \
                  ({classes} classes in {rows} rows): leave it out, or set task: regression if the label is a quantity"

@@ -36,7 +36,8 @@ impl NumberSample {
             let pairs = values.windows(2);
             pairs.filter(|pair| input(pair[0]) < input(pair[1])).count()
         };
-        let (plain, centred) = ((0.0, 1.0), (quartile(2), spread.unwrap_or(1.0)));
+        let plain = (0.0, 1.0);
+        let centred = (quartile(2), spread.unwrap_or(1.0));
         if 100 * kept_apart(plain) >= 99 * kept_apart(centred) {
             plain
         } else {

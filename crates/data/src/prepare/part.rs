@@ -60,7 +60,8 @@ impl PartWriter {
     }
 
     fn close(&mut self, out: &mut OutputDir, blob: BlobWriter, rows: u64) -> Result<(), DataError> {
-        let (file, checksums) = (out.finish(blob, rows)?, self.open_checksums.take());
+        let file = out.finish(blob, rows)?;
+        let checksums = self.open_checksums.take();
         if file.blob.bytes > UNCHECKED_BYTES_MAX {
             let mut blob = out.begin()?;
             blob.write_all(&checksums)

@@ -42,16 +42,15 @@ impl StoredRows<'_> {
     }
 
     fn read_file(&self, file: &DatasetFile, rows: &[u64], act: Act<'_>) -> Result<(), DataError> {
-        let (size, chunk) = (self.row_bytes, chunk_rows(self.row_bytes));
+        let size = self.row_bytes;
+        let chunk = chunk_rows(self.row_bytes);
         let checksums = self.checksums.get(&file.blob.digest);
         let checksums = checksums.and_then(|blob| self.blobs.read(*blob).ok());
         // The first row of the range that has these rows, and its bytes.
         let read_range = |rows: &[u64]| {
             let checksums = checksums.as_ref()?;
-            let (start, end) = (
-                rows.first()? / chunk * chunk,
-                (rows.last()? / chunk + 1) * chunk,
-            );
+            let start = rows.first()? / chunk * chunk;
+            let end = (rows.last()? / chunk + 1) * chunk;
             let range = start * size..file.blob.bytes.min(end * size);
             let bytes = self.blobs.read_range(file.blob, range.clone()).ok()?;
             let is_whole = bytes.len() as u64 == range.end - range.start;
@@ -59,7 +58,8 @@ impl StoredRows<'_> {
         };
         let chunks_max = (RANGE_BYTES_MAX / (chunk * size)).max(1);
         let is_adjacent = |a: &u64, b: &u64| {
-            let (a, b) = (a / chunk, b / chunk);
+            let a = a / chunk;
+            let b = b / chunk;
             b <= a + 1 && a / chunks_max == b / chunks_max
         };
         let ranges: Vec<&[u64]> = rows.chunk_by(is_adjacent).collect();

@@ -43,7 +43,8 @@ impl RequestEncoder {
     pub fn read(&self, rows: &mut [Map<String, Value>]) -> Result<Vec<String>, DataError> {
         let mut notes = Vec::new();
         for (index, encoding) in self.model.encodings.iter().enumerate() {
-            let (column, accepted) = (encoding.column(), self.encoder.accepted(index));
+            let column = encoding.column();
+            let accepted = self.encoder.accepted(index);
             let mut tally = Tally::default();
             let mut has_texts = false;
             for value in rows.iter_mut().filter_map(|row| row.get_mut(column)) {

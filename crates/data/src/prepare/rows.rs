@@ -29,9 +29,11 @@ pub(super) fn prepare(
     out: &mut OutputDir,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<PreparedManifest, DataError> {
-    let (dataset, preparation) = (job.dataset, job.preparation);
+    let dataset = job.dataset;
+    let preparation = job.preparation;
     let (label_column, input_columns, selection) = select(job)?;
-    let (features, is_text) = (input_columns.columns(), selection.is_text);
+    let features = input_columns.columns();
+    let is_text = selection.is_text;
     let split = &preparation.split;
 
     let (label, splitter) = count(job, &selection, &input_columns, label_column, progress)?;
@@ -167,7 +169,8 @@ pub(super) fn prepare(
 
 /// The label and the input among the columns of the dataset, and all columns that are read.
 pub(super) fn select(job: &Job<'_>) -> Result<(usize, InputColumns, Selection), DataError> {
-    let (dataset, preparation) = (job.dataset, job.preparation);
+    let dataset = job.dataset;
+    let preparation = job.preparation;
     let label_column = columns::label(dataset, preparation)?;
     let input_columns = columns::input_columns(dataset, preparation, label_column)?;
     let features = input_columns.columns();

@@ -111,7 +111,8 @@ impl ClassSplit {
     fn next(&mut self) -> RowPart {
         let rank = self.permutation.apply(self.assigned);
         self.assigned += 1;
-        let (valid_end, test_end) = (self.train + self.valid, self.train + self.valid + self.test);
+        let valid_end = self.train + self.valid;
+        let test_end = self.train + self.valid + self.test;
         match rank {
             rank if rank < self.train => RowPart::Train,
             rank if rank < valid_end => RowPart::Valid,

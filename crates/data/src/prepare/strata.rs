@@ -30,7 +30,8 @@ pub(super) fn stratify(
         return Ok(());
     };
     // Sorted, because the random choice depends on the order of the groups.
-    let (mut indices, mut free) = (ValueMap::default(), Vec::new());
+    let mut indices = ValueMap::default();
+    let mut free = Vec::new();
     for (bits, part) in BTreeMap::from_iter(&mut parts.numbers) {
         if *part != RowPart::Test {
             indices.numbers.insert(*bits, free.len());

@@ -148,7 +148,8 @@ fn digits_are_split_by_class_and_standardised() {
                 .filter(|c| **c == class as i32)
                 .count() as u64
         };
-        let (t, v) = (rows(&train), rows(&valid));
+        let t = rows(&train);
+        let v = rows(&valid);
         assert_eq!(t, *count);
         assert_eq!(t, (0.8 * (t + v) as f64).round() as u64, "class {class}");
     }

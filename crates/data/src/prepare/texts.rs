@@ -24,7 +24,8 @@ impl ModelColumns {
         rows: &mut [Map<String, Value>],
         notes: &mut Vec<String>,
     ) -> Result<Vec<usize>, DataError> {
-        let (column, nulls) = (&accepted.column, self.nulls());
+        let column = &accepted.column;
+        let nulls = self.nulls();
         let texts = rows.iter().filter_map(|row| row.get(column)?.as_str());
         let texts: Vec<&str> = texts
             .filter(|text| nulls.classify(text) == Missing::No)
@@ -65,7 +66,8 @@ impl ModelColumns {
             let numbers = texts.iter().filter_map(|text| number::parse(text, decimal));
             numbers.count()
         };
-        let (point, comma) = (count(Decimal::Point), count(Decimal::Comma));
+        let point = count(Decimal::Point);
+        let comma = count(Decimal::Comma);
         NumberFormat::Number(match &self.reading.decimal {
             Some(given) => Decimal::of(given),
             None if comma > point => Decimal::Comma,

@@ -103,7 +103,8 @@ impl ModelColumns {
         else {
             return None;
         };
-        let (channels, pixels) = (*channels as usize, (height * width) as usize);
+        let channels = *channels as usize;
+        let pixels = (height * width) as usize;
         let image = values.chunks_exact(channels * pixels).nth(row)?;
         let (mean, std) = match &self.encodings[..] {
             [Encoding::EncodedImage { preprocessing, .. }] => {

@@ -21,7 +21,8 @@ pub(super) fn prepare(
     out: &mut OutputDir,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<PreparedManifest, DataError> {
-    let (dataset, preparation) = (job.dataset, job.preparation);
+    let dataset = job.dataset;
+    let preparation = job.preparation;
     let Some(text) = &preparation.text else {
         return Err(DataError::request(
             "text: a language model needs `column` and `context`",

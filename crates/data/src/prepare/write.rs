@@ -78,7 +78,8 @@ impl<'a> Writer<'a> {
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<(), DataError> {
         let row_bytes = self.row_bytes as usize;
-        let (mut parts, mut rows) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut rows = Vec::new();
         scan(job, selection, 2, progress, |first, values, count| {
             parts.clear();
             rows.clear();
@@ -102,7 +103,8 @@ impl<'a> Writer<'a> {
                     }
                 }
                 if let Some(first_image) = job.first_image.filter(|_| part != RowPart::Unused) {
-                    let (position, index) = (selection.features[0], first + row as u64);
+                    let position = selection.features[0];
+                    let index = first + row as u64;
                     super::images::write_number(&values[position], row, first_image + index, bytes)
                         .map_err(|e| selection.error(job, position, index, e))?;
                 }

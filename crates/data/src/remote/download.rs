@@ -82,7 +82,8 @@ impl RemotePart {
             true => Err(DataError::Cancelled),
             false => Ok(()),
         };
-        let (size, chunk_rows) = (self.row_bytes(), chunk_rows(self.row_bytes()));
+        let size = self.row_bytes();
+        let chunk_rows = chunk_rows(self.row_bytes());
         // Each with the index of its file.
         let mut missing: Vec<(usize, &Chunk)> = Vec::new();
         for chunk in &rows.chunks {
@@ -107,7 +108,8 @@ impl RemotePart {
         let unchecked = Mutex::new(BTreeSet::new());
         in_parallel(ranges.len(), &|job| {
             check_wanted()?;
-            let (range, (index, first)) = (ranges[job], ranges[job][0]);
+            let range = ranges[job];
+            let (index, first) = ranges[job][0];
             if lock(&unchecked).contains(&index) {
                 return Ok(());
             }
@@ -127,7 +129,8 @@ impl RemotePart {
             .unwrap_or_else(PoisonError::into_inner);
         for chunks in missing.chunk_by(|a, b| a.0 == b.0) {
             if unchecked.contains(&chunks[0].0) {
-                let (_only_one, file) = (lock(&WHOLE_FILE), &self.files[chunks[0].0]);
+                let _only_one = lock(&WHOLE_FILE);
+                let file = &self.files[chunks[0].0];
                 check_wanted()?;
                 let bytes = file.read_whole(&*self.blobs).map_err(DataError::Download)?;
                 self.write_rows(chunks, &bytes, file.rows.start, write)?;
@@ -138,7 +141,8 @@ impl RemotePart {
 
     /// The bytes of the rows of a chunk, if the piece has them all.
     fn copy_rows(&self, piece: &Piece, chunk: &Chunk) -> Option<Vec<u8>> {
-        let (held, size) = (piece.rows.chunk(chunk.number)?, self.layout.row_bytes);
+        let held = piece.rows.chunk(chunk.number)?;
+        let size = self.layout.row_bytes;
         let mut bytes = Vec::new();
         for row in chunk.rows() {
             bytes.extend_from_slice(&piece.bytes[held.index(row)? * size..][..size]);
@@ -154,7 +158,8 @@ impl RemotePart {
         first: u64,
         write: WriteAt<'_>,
     ) -> Result<(), DataError> {
-        let (size, mut selected) = (self.layout.row_bytes, Vec::new());
+        let size = self.layout.row_bytes;
+        let mut selected = Vec::new();
         for (_, chunk) in chunks {
             let start = chunk.number * chunk_rows(self.row_bytes()) - first;
             selected.clear();

@@ -52,7 +52,8 @@ impl RemoteFile {
             missing.retain(|offset| !is_intact(*offset, &bytes[range(*offset)]));
         }
         for run in missing.chunk_by(|a, b| a + size == *b) {
-            let (from, to) = (run[0], range(run[run.len() - 1]).end);
+            let from = run[0];
+            let to = range(run[run.len() - 1]).end;
             let downloaded = blobs.read_range(self.blob, start + from as u64..start + to as u64);
             let is_right = |bytes: &Vec<u8>| bytes.len() == to - from && is_intact(from, bytes);
             let downloaded = downloaded.ok().filter(is_right)?;

@@ -18,14 +18,16 @@ impl RowSetBuilder {
     }
 
     pub fn insert(&mut self, row: u64) {
-        let (words, in_chunk) = (self.chunk_rows.div_ceil(WORD_ROWS), row % self.chunk_rows);
+        let words = self.chunk_rows.div_ceil(WORD_ROWS);
+        let in_chunk = row % self.chunk_rows;
         let chunk = self.chunks.entry(row / self.chunk_rows);
         let bits = chunk.or_insert_with(|| vec![0; words as usize]);
         bits[(in_chunk / WORD_ROWS) as usize] |= 1 << (in_chunk % WORD_ROWS);
     }
 
     pub fn finish(self) -> RowSet {
-        let (mut chunks, mut count) = (Vec::new(), 0);
+        let mut chunks = Vec::new();
+        let mut count = 0;
         for (number, bits) in self.chunks {
             let mut words = Vec::with_capacity(bits.len());
             for bits in bits {
@@ -83,10 +85,8 @@ impl Chunk {
 
     /// Like [`RowSet::index`], for a row that is counted from the start of the chunk.
     pub fn index(&self, row: u64) -> Option<usize> {
-        let ((bits, before), bit) = (
-            self.words[(row / WORD_ROWS) as usize],
-            1 << (row % WORD_ROWS),
-        );
+        let (bits, before) = self.words[(row / WORD_ROWS) as usize];
+        let bit = 1 << (row % WORD_ROWS);
         (bits & bit != 0).then(|| before + (bits & (bit - 1)).count_ones() as usize)
     }
 

@@ -33,7 +33,8 @@ struct Store {
 
 impl Store {
     fn put(&self, bytes: &[u8]) -> BlobRef {
-        let (digest, length) = (Digest::of(bytes), bytes.len() as u64);
+        let digest = Digest::of(bytes);
+        let length = bytes.len() as u64;
         fs::write(self.path(&digest), bytes).unwrap();
         BlobRef {
             digest,
@@ -77,7 +78,8 @@ fn stored(fault: Fault) -> (Arc<Store>, PreparedManifest) {
         fault,
         bytes_read: AtomicU64::new(0),
     };
-    let (mut files, mut checksums) = (Vec::new(), BTreeMap::new());
+    let mut files = Vec::new();
+    let mut checksums = BTreeMap::new();
     let mut writer = ChecksumWriter::new(ROW_BYTES);
     for first in (0..ROWS).step_by(2 * BLOCK_ROWS as usize) {
         let rows = (2 * BLOCK_ROWS).min(ROWS - first);
@@ -181,7 +183,8 @@ fn pieces_stay_within_their_limits_and_end_with_windows() {
     let sizes = |limits, rows: u64, window: u64| {
         let (sender, pieces) = sync_channel(100);
         let rows = (0..rows).map(|position| (position / window, position % 1_000));
-        let (part, is_dropped) = (part(&data, limits, ""), AtomicBool::new(false));
+        let part = part(&data, limits, "");
+        let is_dropped = AtomicBool::new(false);
         let sent = part.send_pieces(rows, window, Vec::new(), &sender, &is_dropped);
         sent.unwrap();
         let sizes = pieces.try_iter().map(|piece| piece.unwrap().1);
@@ -204,7 +207,8 @@ fn download(
     rows.iter().for_each(|row| selected.insert(*row));
     let selected = selected.finish();
     let bytes = part.download_to_memory(&selected, earlier, &AtomicBool::new(false));
-    let (bytes, bytes_read) = (bytes.unwrap(), store.bytes_read.swap(0, Ordering::Relaxed));
+    let bytes = bytes.unwrap();
+    let bytes_read = store.bytes_read.swap(0, Ordering::Relaxed);
     let expected = rows
         .iter()
         .flat_map(|row| (*row as f32).to_le_bytes().repeat(17));
@@ -232,7 +236,8 @@ fn only_the_chunks_of_the_rows_are_downloaded_unless_an_earlier_piece_has_them()
 
 #[test]
 fn the_cache_keeps_chunks_for_other_trials_and_damaged_ones_are_replaced() {
-    let (data, cache) = (stored(Fault::None), tempfile::tempdir().unwrap());
+    let data = stored(Fault::None);
+    let cache = tempfile::tempdir().unwrap();
     let path = |digest: &Digest| cache.path().join(digest.hex());
     let blob = data.1.train.files[0].blob;
     let sparse = fs::File::create(path(&blob.digest).with_extension(CHUNKS_EXTENSION)).unwrap();

@@ -53,7 +53,8 @@ impl Target {
             BatchTarget::Tokens(_) => return None,
         };
         let dimensions = rows.iter().map(|(index, _)| index + 1).max()?;
-        let (mut sum, count) = (Sum::new(dimensions), rows.len() as f64);
+        let mut sum = Sum::new(dimensions);
+        let count = rows.len() as f64;
         rows.iter().for_each(|label| sum.add(*label, 1.0));
         let most = sum.entries.iter().copied().fold(0.0, f64::max);
         let is_enough =
@@ -75,7 +76,8 @@ impl Target {
         // Values that appear once are one group, as with the number of a complaint that only those have who left.
         let (single, repeated): (Vec<_>, Vec<_>) =
             groups.into_values().partition(|rows| rows.len() == 1);
-        let (single, mut sum) = (single.concat(), Sum::new(self.dimensions));
+        let single = single.concat();
+        let mut sum = Sum::new(self.dimensions);
         let groups = repeated.iter().chain([&single]);
         self.is_small(groups.map(|rows| self.error_within(rows, &mut sum)))
     }

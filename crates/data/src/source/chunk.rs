@@ -64,7 +64,8 @@ impl RawChunk {
             rows.retain(|_| is_kept.next() == Some(&true));
             rows.shrink_to_fit();
         }
-        let (mask, file) = (BooleanArray::from(is_kept.to_vec()), &self.file);
+        let mask = BooleanArray::from(is_kept.to_vec());
+        let file = &self.file;
         let kept = |array: &dyn Array| {
             filter(array, &mask).map_err(|e| DataError::source(file, e.to_string()))
         };

@@ -205,7 +205,8 @@ impl CsvRows {
         if self.reader.get_ref().is_cut_off {
             return Some("the file ends inside a quoted value".to_owned());
         }
-        let (have, want) = (self.record.len(), self.is_kept.len());
+        let have = self.record.len();
+        let want = self.is_kept.len();
         let is_longer = self.record.iter().skip(want).any(|cell| !cell.is_empty());
         if is_longer {
             let advice = match self.delimiter {
@@ -248,7 +249,8 @@ impl CsvRows {
 
     /// Compares the number of values in the current row with the number of columns.
     fn counts(&self) -> String {
-        let (have, want) = (self.record.len(), self.is_kept.len());
+        let have = self.record.len();
+        let want = self.is_kept.len();
         let values = if have == 1 { "value" } else { "values" };
         let first = if self.has_header {
             "header"

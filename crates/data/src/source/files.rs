@@ -111,7 +111,8 @@ pub(crate) fn find_files(
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<Files, DataError> {
     let is_image = |file: &PathBuf| Format::of(file) == Some(Format::Images);
-    let (mut other_images, mut unread) = (Vec::new(), Unread::default());
+    let mut other_images = Vec::new();
+    let mut unread = Unread::default();
     let text = source.to_string_lossy();
     let mut files = if source.is_file() {
         // A file that the user names is read if its content is a table.
@@ -273,7 +274,8 @@ pub(super) fn all_files(
     folder: &Path,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<(Vec<PathBuf>, Unread), DataError> {
-    let (mut found, mut unread) = (Vec::new(), Unread::default());
+    let mut found = Vec::new();
+    let mut unread = Unread::default();
     list_folder(folder, DEPTH_MAX, &mut found, &mut unread, progress)?;
     check_count(folder, &found)?;
     Ok((found, unread))
@@ -313,7 +315,8 @@ pub(crate) fn report_files(
     total: Option<usize>,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<(), DataError> {
-    let (done, total) = (done as u64, total.map(|total| total as u64));
+    let done = done as u64;
+    let total = total.map(|total| total as u64);
     match progress(Progress::Rows { done, total }) {
         true => Ok(()),
         false => Err(DataError::Cancelled),

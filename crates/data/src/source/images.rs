@@ -155,7 +155,8 @@ impl ImageFiles {
         let mut all = blake3::Hasher::new();
         for (done, name) in self.names.iter().enumerate() {
             report_files(done, Some(self.names.len()), progress)?;
-            let (path, mut content) = (self.root.join(name), blake3::Hasher::new());
+            let path = self.root.join(name);
+            let mut content = blake3::Hasher::new();
             if path.is_file() {
                 let _ = File::open(path).and_then(|file| content.update_reader(file).map(drop));
             }

@@ -84,7 +84,9 @@ impl TextReader {
         }
         self.bytes.clear();
         self.line_number = self.line_number.max(1);
-        let (mut depth, mut quoted, mut escaped) = (0_u32, false, false);
+        let mut depth = 0_u32;
+        let mut quoted = false;
+        let mut escaped = false;
         loop {
             let chunk = self.reader.fill_buf();
             let chunk = chunk.map_err(|e| io_error(&self.path, e))?;
@@ -92,7 +94,8 @@ impl TextReader {
                 let problem = "the array is not closed: the file is incomplete".to_owned();
                 return Err(self.error(row, problem));
             }
-            let (mut used, mut is_complete) = (0, false);
+            let mut used = 0;
+            let mut is_complete = false;
             for byte in chunk {
                 used += 1;
                 self.line_number += u64::from(*byte == b'\n');

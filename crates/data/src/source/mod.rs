@@ -265,7 +265,8 @@ impl SourceReader {
     /// Reads `rows` rows, or fewer at the end of the source or if they have many bytes. Each chunk comes from one file.
     pub fn read_block(&mut self, rows: usize) -> Result<Vec<RawChunk>, DataError> {
         let mut chunks = Vec::new();
-        let (mut have, mut bytes) = (0, 0);
+        let mut have = 0;
+        let mut bytes = 0;
         while have < rows && bytes < BLOCK_BYTES_MAX {
             let Some(open) = &mut self.open else {
                 break;
@@ -319,7 +320,8 @@ impl SourceReader {
                     reader.close()?;
                     continue;
                 }
-                let (first, new) = (&self.first_file, self.new_columns.as_ref());
+                let first = &self.first_file;
+                let new = self.new_columns.as_ref();
                 let expected = self.headings.as_deref_mut().unwrap_or_default();
                 order = match_headings(&path, &headings, first, new, expected)?;
             }

@@ -62,7 +62,8 @@ impl Thinning {
         if signature::recognise(start).is_some() || start.contains(&0) {
             return Ok(None);
         }
-        let (mut text, mut line) = (Vec::new(), Vec::new());
+        let mut text = Vec::new();
+        let mut line = Vec::new();
         for place in self.ranges(size_of_file(path), PLACE_BYTES_MIN) {
             // The byte before the place shows whether a line begins with its first one.
             let mut at = file.seek(SeekFrom::Start(place.start.saturating_sub(1)))?;
@@ -88,12 +89,15 @@ impl Thinning {
         let sizes = metadata.row_groups().iter();
         let sizes = sizes.map(|group| u64::try_from(group.num_rows()).unwrap_or(0));
         let places = self.ranges(sizes.clone().sum(), 1);
-        let (mut groups, mut selected) = (Vec::new(), Vec::new());
-        let (mut first, mut left_out) = (0, 0);
+        let mut groups = Vec::new();
+        let mut selected = Vec::new();
+        let mut first = 0;
+        let mut left_out = 0;
         for (group, rows) in sizes.enumerate() {
             let before = selected.len();
             for place in &places {
-                let (start, end) = (place.start.max(first), place.end.min(first + rows));
+                let start = place.start.max(first);
+                let end = place.end.min(first + rows);
                 if start < end {
                     selected.push((start - left_out) as usize..(end - left_out) as usize);
                 }

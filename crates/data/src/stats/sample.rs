@@ -83,8 +83,9 @@ mod tests {
 
     #[test]
     fn sample_has_the_distribution_of_all_rows() {
-        let (mut sample, mut values, mut moments) =
-            (Sample::default(), Vec::new(), Moments::default());
+        let mut sample = Sample::default();
+        let mut values = Vec::new();
+        let mut moments = Moments::default();
         for block in 0..100u64 {
             let rows_before = block * 4_096;
             let selected = sample.add_block(rows_before, 4_096);

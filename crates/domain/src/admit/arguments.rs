@@ -27,7 +27,8 @@ fn options_without_value(spec: &Spec) -> Vec<Problem> {
     let (Some(program), Some(search)) = (&spec.program, &spec.search) else {
         return Vec::new();
     };
-    let (names, parameters) = (parameter_names(spec), search.space.parameters());
+    let names = parameter_names(spec);
+    let parameters = search.space.parameters();
     let items = program.items().into_iter().enumerate();
     let warnings = items.filter_map(|(index, item)| {
         let option = program.command.get(item.start.checked_sub(1)?)?;

@@ -44,7 +44,8 @@ fn is_secret(name: &str, value: Option<&str>, is_file: fn(&str) -> bool) -> bool
 
 fn is_name_of_secret(name: &str) -> bool {
     let mut words = name.rsplit('_');
-    let (last, before) = (words.next(), words.next());
+    let last = words.next();
+    let before = words.next();
     let is_in = |list: &str, word: Option<&str>| list.split(' ').any(|known| Some(known) == word);
     let has_ending = is_in(ENDINGS, last) && !is_in(HARMLESS, before) && name != "PWD";
     let has_part = PARTS.split(' ').any(|part| name.contains(part));

@@ -59,7 +59,8 @@ fn assert_parts(found: &[String], parts: &[&str]) {
 
 #[track_caller]
 fn check_with(workers: &Workers, stage: &Stage, settings: &[&str], expected: Expected<'_>) {
-    let (spec, training) = (spec(settings), training());
+    let spec = spec(settings);
+    let training = training();
     let found = admit(&spec, stage, Some(Data::of(&training, None)), workers);
     match (found, expected) {
         (Ok(admitted), Ok(parts)) => {
@@ -83,7 +84,8 @@ fn check_change(stored: &[&str], change: &str, expected: Expected<'_>) {
 
 #[test]
 fn a_written_spec_is_completed_and_gets_notes() {
-    let (training, valid) = (training(), manifest(json!([["no", 100]])));
+    let training = training();
+    let valid = manifest(json!([["no", 100]]));
     let data = Some(Data::of(&training, Some(&valid)));
     let written = spec(&["data.valid=v", "train.precision=f16"]);
     let admitted = admit(&written, &Stage::Written, data, &Workers::default()).unwrap();
@@ -109,7 +111,8 @@ fn all_problems_are_listed() {
     check_with(&small, &Stage::Completed, &settings, Err(&problems[1..]));
     check_with(&small, &Stage::Completed, &settings[..1], Ok(&[]));
 
-    let (training, valid) = (training(), manifest(json!([["no", 60], ["never", 40]])));
+    let training = training();
+    let valid = manifest(json!([["no", 60], ["never", 40]]));
     let data = Some(Data::of(&training, Some(&valid)));
     let problems = admit(&spec(&["data.valid=v"]), &Stage::Completed, data, &small);
     assert_eq!(problems.unwrap_err()[0].path, "data.valid");
@@ -138,7 +141,8 @@ fn a_model_must_fit_into_its_limit_and_into_the_largest_worker() {
 #[test]
 fn a_model_that_may_not_fit_into_a_gpu_only_gets_a_warning() {
     let check = |sizes: &[u64], setting, expected| {
-        let (mut labels, mut devices) = (std::collections::BTreeMap::new(), Vec::new());
+        let mut labels = std::collections::BTreeMap::new();
+        let mut devices = Vec::new();
         let support = GpuSupport {
             numerics: Some("a GPU".to_owned()),
             ..GpuSupport::default()
@@ -154,10 +158,8 @@ fn a_model_that_may_not_fit_into_a_gpu_only_gets_a_warning() {
         let workers = Workers::default().with_gpus(smallest.into_iter());
         check_with(&workers, &Stage::Written, &settings, Ok(expected));
     };
-    let (small, low) = (
-        ["it can get a GPU with 128.0 MiB"],
-        ["gpu_memory is 200.0 MiB"],
-    );
+    let small = ["it can get a GPU with 128.0 MiB"];
+    let low = ["gpu_memory is 200.0 MiB"];
     check(&[4_096, 128], "", &small);
     check(&[4_096], "", &[]);
     check(&[], "", &[]);

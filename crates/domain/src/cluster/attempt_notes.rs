@@ -79,7 +79,8 @@ impl Cluster {
 
     /// See [`Command::Excuse`](crate::command::Command::Excuse). Repeating it changes nothing.
     pub(super) fn excuse(&mut self, id: AttemptId, reason: String) -> Option<()> {
-        let (number, attempt) = (id.trial.number, id.attempt.without_member());
+        let number = id.trial.number;
+        let attempt = id.attempt.without_member();
         let sweep = self.sweep(id.trial.sweep)?;
         let trial = sweep.live_trial(number)?;
         let mut records = trial.history.iter();

@@ -130,7 +130,8 @@ impl Cluster {
             return vec![];
         }
         trial.stop_request = Some(StopRequest::Yield);
-        let (attempt, save) = (trial.attempt, true);
+        let attempt = trial.attempt;
+        let save = true;
         let id = AttemptId { trial: id, attempt };
         vec![Effect::Stop { slot, id, save }]
     }
@@ -245,7 +246,8 @@ impl Cluster {
                 }
                 if left_population || (reached_target && is_paused) {
                     // The scheduler does not decide about this trial any more.
-                    let (number, ending) = (id.number, Ending::Cancelled);
+                    let number = id.number;
+                    let ending = Ending::Cancelled;
                     sweep.scheduler.observe(&Event::Ended { number, ending });
                 }
                 sweep.allow_restart(id.number);
@@ -348,7 +350,8 @@ impl Sweep {
     pub(super) fn stop_attempt(&mut self, number: u32, request: StopRequest) -> Option<Effect> {
         let trial = self.id_of(number);
         let live = self.live_mut(number).ok()?;
-        let (slot, attempt) = (live.slot?, live.attempt);
+        let slot = live.slot?;
+        let attempt = live.attempt;
         let id = AttemptId { trial, attempt };
         live.request_stop(request);
         let save = self.saves_at_stop(self.live_trial(number)?)?;

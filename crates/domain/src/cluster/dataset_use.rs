@@ -72,7 +72,8 @@ mod tests {
                 "version": digest, "rows": 1, "columns": [], "source": name, "source_digest": digest,
                 "files": [{ "blob": { "digest": digest, "bytes": 1 }, "rows": 1 }],
             });
-            let (name, manifest) = ((*name).to_owned(), manifest.to_string());
+            let name = (*name).to_owned();
+            let manifest = manifest.to_string();
             let at = WallMs(0);
             cluster.apply(LogIndex(1), Command::AddDataset { name, manifest, at });
         }

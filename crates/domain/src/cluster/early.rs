@@ -31,7 +31,8 @@ impl Cluster {
         sweep.live_mut(id.number)?.target_epoch = next.target;
         sweep.promoted_early.insert(id.number);
         sweep.set_state(id.number, TrialState::Pending);
-        let (trial, tries) = (id, 0);
+        let trial = id;
+        let tries = 0;
         Ok(vec![Effect::TrialReady { trial, tries }])
     }
 

@@ -125,7 +125,8 @@ impl Cluster {
         if sweep.state.is_terminal()
             && let Some(spec) = sweep.with_other_placement(before, text)
         {
-            let (index, sweep) = (self.applied, self.sweep_mut(id)?);
+            let index = self.applied;
+            let sweep = self.sweep_mut(id)?;
             sweep.take_edited_spec(spec, index);
             return Ok(vec![]);
         }

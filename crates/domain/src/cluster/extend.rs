@@ -22,7 +22,8 @@ impl Cluster {
         let refused = |problem: String| Refusal::NotExtended { problem };
         let spec = limits.raise(&sweep.spec).map_err(refused)?;
         let is_longer = limits.epochs.is_some() || limits.scheduler_max.is_some();
-        let (ended, running) = (sweep.state.is_terminal(), sweep.count(TrialState::Running));
+        let ended = sweep.state.is_terminal();
+        let running = sweep.count(TrialState::Running);
         if matches!(sweep.state, SweepState::Stopping { .. }) {
             return Err(refused(
                 "it is ending: try again when it has ended".to_owned(),
@@ -93,7 +94,8 @@ impl Cluster {
         trial.reset_end();
         trial.target_epoch = epochs.into();
         // The scheduler does not decide about this trial any more.
-        let (number, ending) = (id.number, Ending::Cancelled);
+        let number = id.number;
+        let ending = Ending::Cancelled;
         sweep.promoted_early.remove(&number);
         sweep.scheduler.observe(&Event::Ended { number, ending });
         sweep.allow_restart(number);
@@ -246,7 +248,8 @@ impl Sweep {
     fn scheduler_events(&self, trial: &Trial, reopens: bool) -> Vec<(LogIndex, u32, Event)> {
         if trial.parent.is_some() || self.repeat(trial.number).is_some() {
             // A fork or repeat trains to its end and is not compared at rungs.
-            let (number, ending) = (trial.number, Ending::Cancelled);
+            let number = trial.number;
+            let ending = Ending::Cancelled;
             return vec![(trial.created, number, Event::Ended { number, ending })];
         }
         let mut events = trial_events(self, trial);
@@ -294,7 +297,8 @@ impl Sweep {
         reopened.target_epoch = target;
         self.set_state(number, next);
         if next == TrialState::Pending {
-            let (trial, tries) = (self.id_of(number), 0);
+            let trial = self.id_of(number);
+            let tries = 0;
             return Ok(vec![Effect::TrialReady { trial, tries }]);
         }
         if is_early {

@@ -29,7 +29,8 @@ impl Cluster {
     ) -> Outcome {
         let sweep = self.external_mut(id)?;
         if let Some(number) = sweep.requests.get(&request).copied() {
-            let (trial, attempt) = (sweep.id_of(number), sweep.live_mut(number)?.attempt);
+            let trial = sweep.id_of(number);
+            let attempt = sweep.live_mut(number)?.attempt;
             let id = AttemptId { trial, attempt };
             return Ok(vec![Effect::TrialAssigned { request, id }]);
         }

@@ -24,7 +24,8 @@ pub fn check(
             lines.join("; ")
         })
     };
-    let (old, new) = (trial_spec(parent)?, trial_spec(fork)?);
+    let old = trial_spec(parent)?;
+    let new = trial_spec(fork)?;
     let unchanged = [
         ("data", old.data == new.data && old.task == new.task),
         (

@@ -16,7 +16,8 @@ impl Sweep {
         let is_infeasible = metrics.is_feasible() == Some(false);
         let mut best: Option<(f64, &[f64])> = None;
         for observation in &trial.observations {
-            let (step, value) = (observation.step, observation.value);
+            let step = observation.step;
+            let value = observation.value;
             let Some(further) = metrics.further_objectives_at(step) else {
                 continue;
             };

@@ -51,7 +51,8 @@ impl PackedTrials {
     }
 
     fn decode(&self, index: usize) -> Option<Trial> {
-        let (start, end) = (*self.offsets.get(index)?, *self.offsets.get(index + 1)?);
+        let start = *self.offsets.get(index)?;
+        let end = *self.offsets.get(index + 1)?;
         postcard::from_bytes(self.bytes.get(start as usize..end as usize)?).ok()
     }
 }

@@ -172,7 +172,8 @@ impl Sweep {
             self.objective_values(trial)
                 .filter(|_| self.may_be_on_front(trial))
         };
-        let (own, goals) = (values(trial), self.spec.goals());
+        let own = values(trial);
+        let goals = self.spec.goals();
         let mut rivals = self.ended_holders().filter_map(|rival| values(&rival));
         rivals.any(|rival| {
             own.as_ref().is_none_or(|own| {
@@ -267,7 +268,8 @@ impl Cluster {
 
     /// Stores all files of a delivery, or none. Repeating it changes nothing.
     pub(super) fn deliver(&mut self, delivery: Delivery, at: WallMs) -> Outcome {
-        let (id, attempt) = (delivery.writer.id.trial, delivery.writer.id.attempt);
+        let id = delivery.writer.id.trial;
+        let attempt = delivery.writer.id.attempt;
         let is_known = matches!(self.standing_of(&delivery.writer), Standing::Known(_));
         let (sweep, trial) = self
             .sweep(id.sweep)
@@ -300,7 +302,8 @@ impl Cluster {
 
         let sweep = self.sweep_mut(id.sweep)?;
         if is_late && delivery.writer.has_finished && !sets.is_empty() {
-            let (name, number) = (sweep.label_of(id.number), attempt.without_member().0);
+            let name = sweep.label_of(id.number);
+            let number = attempt.without_member().0;
             let text = format!(
                 "attempt {number} of {name} had finished on a worker that counted as lost. Its files are stored now, but change no result; \
                  get them with: bonfire trial artifact get {name} attempt-{number}"

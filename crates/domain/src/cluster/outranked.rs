@@ -109,7 +109,8 @@ impl Sweep {
     }
 
     fn holder<'a>(&self, trial: &'a Trial) -> Holder<'a> {
-        let (value, metrics) = (self.value_of(trial), self.metrics_of(trial.number));
+        let value = self.value_of(trial);
+        let metrics = self.metrics_of(trial.number);
         let step = self.best_checkpoint(trial.number);
         let step = step.filter(|step| metrics.is_none_or(|m| m.may_be_feasible_at(*step)));
         let best = trial.checkpoints.iter().find(|c| Some(c.step) == step);
@@ -141,7 +142,8 @@ impl Sweep {
             let by_value = self.spec.objective.goal.order(value(a), value(b));
             class(a).cmp(&class(b)).then(by_violation).then(by_value)
         });
-        let (mut numbers, mut ahead) = (Vec::new(), 0);
+        let mut numbers = Vec::new();
+        let mut ahead = 0;
         for holder in ranked {
             if ahead == count {
                 break;

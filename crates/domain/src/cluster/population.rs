@@ -111,7 +111,8 @@ impl Sweep {
         let checkpoint = checkpoint
             .ok_or(Refusal::NoSuchCheckpoint { step })?
             .clone();
-        let (old, epoch) = (&source.parameters, checkpoint.epoch);
+        let old = &source.parameters;
+        let epoch = checkpoint.epoch;
         let epochs = fork::check(&self.spec, old, &parameters, epoch)
             .map_err(|problem| Refusal::NoFork { problem })?;
         let target = target(self, epoch, epochs).ok_or_else(|| not_replaceable(source.state))?;

@@ -16,7 +16,8 @@ pub(super) struct Preemption {
 impl Cluster {
     pub(super) fn preempt(&mut self, id: AttemptId, by: SweepId) -> Outcome {
         let urgent = self.sweep(by).ok_or(Refusal::NoSuchSweep)?;
-        let (by, priority) = (urgent.name.clone(), urgent.spec.resources.priority);
+        let by = urgent.name.clone();
+        let priority = urgent.spec.resources.priority;
         let may_preempt = urgent.runs_on_workers() && urgent.spec.resources.preempt;
         let is_running = self.current(id).is_some_and(|t| t.stop_request.is_none());
         let sweep = self.sweep_mut(id.trial.sweep)?;
@@ -26,7 +27,8 @@ impl Cluster {
         if !(may_preempt && may_yield && is_running) {
             return Ok(vec![]);
         }
-        let (number, attempt) = (id.trial.number, id.attempt.without_member());
+        let number = id.trial.number;
+        let attempt = id.attempt.without_member();
         sweep
             .steering
             .preempted

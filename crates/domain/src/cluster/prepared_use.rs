@@ -203,7 +203,8 @@ mod tests {
         let mut cluster = with_rows();
         assert_eq!(cluster.unused_prepared(&[]).bytes, 25);
         submit(&mut cluster, &spec("a"));
-        let (keys, bytes) = (vec![key("b")], 10);
+        let keys = vec![key("b")];
+        let bytes = 10;
         assert_eq!(cluster.unused_prepared(&[]), UnusedPrepared { keys, bytes });
         for model in [Some(spec("b")), None] {
             assert_eq!(

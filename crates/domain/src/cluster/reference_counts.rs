@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn counts_are_stored_like_a_map_and_copies_share_what_has_not_changed() {
         let digest = |number: u32| Digest::of(&number.to_le_bytes());
-        let (mut counts, mut map) = (ReferenceCounts::default(), BTreeMap::new());
+        let mut counts = ReferenceCounts::default();
+        let mut map = BTreeMap::new();
         for number in (0..10_000).chain(0..100) {
             counts.add(digest(number));
             *map.entry(digest(number)).or_insert(0u32) += 1;

@@ -252,7 +252,8 @@ impl Cluster {
         let Ok(sweep) = self.sweep_mut(id.sweep) else {
             return;
         };
-        let (keep, goal) = (sweep.spec.checkpoint, sweep.spec.objective.goal);
+        let keep = sweep.spec.checkpoint;
+        let goal = sweep.spec.objective.goal;
         let fork_step = sweep.fork_step(id.number);
         // Others may have a better value, but violate `search.require`.
         let best_step = sweep

@@ -22,7 +22,8 @@ impl Cluster {
         spec: &str,
         at: WallMs,
     ) -> Outcome {
-        let (index, mut effects) = (self.applied, Vec::new());
+        let index = self.applied;
+        let mut effects = Vec::new();
         if id.sweep == self.next_sweep() && id.number == 0 {
             // With the log index in them, a name or request that is taken only delays the start.
             let name = format!("{name}-{}", index.0);
@@ -45,7 +46,8 @@ impl Cluster {
         let sweep = self.sweep_mut(id.sweep)?;
         sweep.live_mut(id.number)?.reason = Some(UNWANTED.into());
         if sweep.state == SweepState::Running && sweep.open_trials().all(Trial::is_ending) {
-            let (request, reason) = (StopRequest::CancelSaved, UNWANTED.to_owned());
+            let request = StopRequest::CancelSaved;
+            let reason = UNWANTED.to_owned();
             effects.extend(self.stop_sweep(id.sweep, request, false, reason, at));
         }
         Ok(effects)

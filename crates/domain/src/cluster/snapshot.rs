@@ -358,7 +358,9 @@ mod tests {
             named: _,
         } = &cluster;
         let sweep = &sweeps.all[&SweepId(0)];
-        let (metrics, early, times) = (&sweep.metrics, &sweep.promoted_early, &sweep.report_times);
+        let metrics = &sweep.metrics;
+        let early = &sweep.promoted_early;
+        let times = &sweep.report_times;
         let later = vec![(sweep.id, metrics, &sweep.sources[..], early, times)];
         let shifts = vec![(sweep.id_of(0), 8_000_i64)];
         let parts = [

@@ -48,13 +48,15 @@ impl Cluster {
             name: name.to_owned(),
             problem,
         };
-        let (new, old) = (&spec.objective, &sweep.spec.objective);
+        let new = &spec.objective;
+        let old = &sweep.spec.objective;
         if (&new.metric, new.goal) != (&old.metric, old.goal) {
             let text = |objective: &Objective| match objective.goal {
                 Goal::Minimize => format!("{} (minimize)", objective.metric),
                 Goal::Maximize => format!("{} (maximize)", objective.metric),
             };
-            let (new, old) = (text(new), text(old));
+            let new = text(new);
+            let old = text(old);
             return Err(refuse(format!(
                 "its objective is {old}, but here it is {new}: both must be the same"
             )));

@@ -198,7 +198,8 @@ impl Sweep {
 
     /// The latest attempt of a trial.
     pub fn attempt_of(&self, trial: &Trial) -> AttemptId {
-        let (trial, attempt) = (self.id_of(trial.number), trial.attempt);
+        let attempt = trial.attempt;
+        let trial = self.id_of(trial.number);
         AttemptId { trial, attempt }
     }
 

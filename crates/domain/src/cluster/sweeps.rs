@@ -146,7 +146,8 @@ impl Cluster {
         if let Some(sweep) = self.sweep(id) {
             excerpt.sweeps.insert(sweep.clone(), self.applied);
             excerpt.sweeps.acts.insert(id, self.acts(id).to_vec());
-            let (from, to) = (&self.library, &mut excerpt.library);
+            let from = &self.library;
+            let to = &mut excerpt.library;
             to.origins
                 .extend(self.origin(id).map(|origin| (id, origin.clone())));
             let artifacts = from.artifacts.range(sweep.id_of(0)..=sweep.id_of(u32::MAX));

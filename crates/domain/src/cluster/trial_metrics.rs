@@ -87,7 +87,9 @@ impl TrialMetrics {
 
     /// The event for schedulers and samplers.
     fn event(&self, number: u32, observation: &Observation) -> Event {
-        let (step, at, value) = (observation.step, observation.epoch, observation.value);
+        let step = observation.step;
+        let at = observation.epoch;
+        let value = observation.value;
         match (self.violations.get(&step), self.further_objectives_at(step)) {
             (None, None) => Event::Observed { number, at, value },
             (None, Some(further)) => {
@@ -108,7 +110,8 @@ impl TrialMetrics {
 impl Sweep {
     /// Stores new metrics of a trial, and checks the evaluation against the requirements.
     fn check_requirements(&mut self, number: u32, step: u64, metrics: &Metrics) -> Feasibility {
-        let (spec, require) = (Arc::clone(&self.spec), self.metric_requirements());
+        let spec = Arc::clone(&self.spec);
+        let require = self.metric_requirements();
         let Some(trial) = self.live.get(&number) else {
             return Feasibility::Unknown;
         };
@@ -156,10 +159,12 @@ impl Sweep {
         let was_feasible = self.metrics.get(&number).is_some_and(|m| m.is_feasible);
         let feasibility = self.check_requirements(number, observation.step, metrics);
         let has_requirements = self.metric_requirements().is_some();
-        let (goal, averages) = (self.spec.objective.goal, self.spec.is_mean_over_instances());
+        let goal = self.spec.objective.goal;
+        let averages = self.spec.is_mean_over_instances();
         let stored = self.metrics.get(&number);
         let event = stored.map(|stored| stored.event(number, &observation));
-        let (at, value) = (observation.epoch, observation.value);
+        let at = observation.epoch;
+        let value = observation.value;
         let event = event.unwrap_or(Event::Observed { number, at, value });
         let Some(trial) = self.live.get_mut(&number).map(Arc::make_mut) else {
             return (event, None);
@@ -322,7 +327,8 @@ impl Sweep {
     /// count, because its value is that of the parent. If the last or mean value counts, it is the last one.
     pub(crate) fn best_checkpoint(&self, number: u32) -> Option<u64> {
         let trial = self.trial(number)?;
-        let (goal, metrics) = (self.spec.objective.goal, self.metrics_of(number));
+        let goal = self.spec.objective.goal;
+        let metrics = self.metrics_of(number);
         let is_infeasible =
             |step: u64| metrics.is_some_and(|metrics| !metrics.may_be_feasible_at(step));
         let checkpoints = trial

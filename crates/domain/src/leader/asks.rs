@@ -92,7 +92,8 @@ impl Leader {
     pub(super) fn answer_without_trial(&mut self, cluster: &Cluster) -> Vec<Action> {
         let mut actions = Vec::new();
         self.asks.retain(|(sweep, request)| {
-            let (id, request) = (*sweep, *request);
+            let id = *sweep;
+            let request = *request;
             let answer = match cluster.sweep(id) {
                 None => Answer::Refused(Refusal::NoSuchSweep),
                 Some(sweep) if sweep.state == SweepState::Paused || sweep.state.is_terminal() => {
@@ -320,7 +321,8 @@ pub(super) fn may_be_exhausted(sweep: &Sweep) -> bool {
 }
 
 fn give(time: Time, sweep: &Sweep, number: u32, attempt: Attempt, request: u64) -> Command {
-    let (trial, at) = (sweep.id_of(number), time.wall);
+    let trial = sweep.id_of(number);
+    let at = time.wall;
     let id = AttemptId { trial, attempt };
     Command::Give { request, id, at }
 }

@@ -50,7 +50,8 @@ impl Leader {
             .copied()
             .rfind(|s| is_new(s) && s.takes_servers());
         let failed = target.and_then(|sweep| just_failed(sweep, time.wall));
-        let (replicas, at) = (wanted.map_or(0, |wanted| wanted.replicas), time.wall);
+        let replicas = wanted.map_or(0, |wanted| wanted.replicas);
+        let at = time.wall;
         let step = decide(replicas, &servers, announced.is_complete || replicas == 0);
         let step = step.or_else(|| {
             let hangs = |server: &&Server| {
@@ -122,7 +123,8 @@ impl Leader {
     fn mark_in_the_way(&self, cluster: &Cluster, servers: &mut [Server]) -> Option<()> {
         let is_waiting = |server: &&Server| server.is_new && server.phase == Phase::Waiting;
         let waiting = servers.iter().find(is_waiting)?.trial;
-        let (sweep, mut load) = (cluster.sweep(waiting.sweep)?, self.load(cluster));
+        let sweep = cluster.sweep(waiting.sweep)?;
+        let mut load = self.load(cluster);
         let fits = |sweep: &Sweep, load: &Load| self.free_slots(cluster, sweep, load).is_ok();
         if self.proposed_trials().contains(&waiting) || fits(sweep, &load) {
             return None;
@@ -250,7 +252,8 @@ fn start_command(
 /// Ends a paused sweep, and keeps one of an earlier version from creating further servers by itself.
 fn take_over(cluster: &Cluster, sweep: &Sweep, at: WallMs) -> Option<Command> {
     if sweep.state == SweepState::Paused {
-        let (sweep, action) = (sweep.id, SweepAction::Cancel { save: true });
+        let sweep = sweep.id;
+        let action = SweepAction::Cancel { save: true };
         return Some(Command::ControlSweep { sweep, action, at });
     }
     (sweep.trials_left() > 0).then(|| Command::CreateTrials {

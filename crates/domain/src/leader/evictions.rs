@@ -60,7 +60,8 @@ impl Leader {
             let Some(eviction) = one.eviction.take_if(|_| cluster.current(one.id).is_none()) else {
                 return time.now.since(one.since) < REMEMBERED_MS;
             };
-            let (id, at) = (one.id, time.wall);
+            let id = one.id;
+            let at = time.wall;
             commands.push(Command::Evict { id, eviction, at });
             false
         });

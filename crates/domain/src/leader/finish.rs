@@ -138,7 +138,8 @@ impl Leader {
             let at = time.wall;
             let command = if end_of_time(sweep).is_some_and(|end| end <= at) {
                 let reason = format!("limit.time of {} s is over", limit.0 as f64 / 1e3);
-                let (sweep, action) = (sweep.id, SweepAction::Stop { reason });
+                let sweep = sweep.id;
+                let action = SweepAction::Stop { reason };
                 Command::ControlSweep { sweep, action, at }
             } else if starting.iter().any(|id| id.sweep == sweep.id) {
                 continue; // it is about to run

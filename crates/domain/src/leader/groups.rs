@@ -146,7 +146,8 @@ impl Leader {
                         );
                     }
                     // A member of a built-in model has one slot or one GPU, so its slots are adjacent.
-                    let (slot, at) = (place.first(), time.wall);
+                    let slot = place.first();
+                    let at = time.wall;
                     let command = Command::JoinAttempt { id, slot, at };
                     let pending = Pending {
                         starts: vec![(id.trial, place)],
@@ -205,7 +206,8 @@ impl Leader {
                 if is_program {
                     return Some(self.propose(vec![Command::Resize { id }], Pending::default()));
                 }
-                let (id, save) = (*last, false);
+                let id = *last;
+                let save = false;
                 return Some(Action::Order {
                     worker: slot.worker,
                     order: Order::Stop { id, save },

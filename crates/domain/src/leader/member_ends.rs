@@ -15,7 +15,8 @@ pub(super) fn judge_member_end(
     let trial = cluster.current(member)?;
     let sweep = cluster.sweep(member.trial.sweep)?;
     sweep.spec.program.as_ref()?;
-    let (id, is_first) = (member.without_member(), member.attempt.member() == 0);
+    let id = member.without_member();
+    let is_first = member.attempt.member() == 0;
     let is_at_rung =
         trial.epochs() >= trial.target_epoch && trial.target_epoch < sweep.last_target();
     match end {

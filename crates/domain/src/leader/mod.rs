@@ -383,7 +383,8 @@ impl Leader {
             }
             Effect::Stop { slot, id, save } => {
                 let save = save && !self.moving.contains(&id.without_member());
-                let (worker, order) = (slot.worker, orders::stop(cluster, id, save));
+                let worker = slot.worker;
+                let order = orders::stop(cluster, id, save);
                 vec![Action::Order { worker, order }]
             }
             Effect::Order { worker, order } => vec![Action::Order { worker, order }],

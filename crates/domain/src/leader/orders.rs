@@ -11,7 +11,8 @@ use crate::spec::{AttemptLimits, Millis, hidden_address, with_notify_address};
 
 /// The order to start an attempt; `None` if the attempt is outdated.
 pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Action> {
-    let (sweep, trial) = (cluster.sweep(id.trial.sweep)?, cluster.current(id)?);
+    let sweep = cluster.sweep(id.trial.sweep)?;
+    let trial = cluster.current(id)?;
     // A trial that trains longer than its sweep has a spec of its own.
     let spec = match sweep.spec_of(trial) {
         // Only a named token has an account. The coordinator's own sweeps have specs from deployments, which users can write.
@@ -117,7 +118,8 @@ impl Leader {
         }
         let order = |(_, id): (_, AttemptId)| {
             let sweep = cluster.sweep(id.trial.sweep).filter(|s| s.is_edited())?;
-            let (worker, limits) = (worker.id(), sweep.spec.limits);
+            let worker = worker.id();
+            let limits = sweep.spec.limits;
             let order = Order::RaiseLimits { id, limits };
             Some(Action::Order { worker, order })
         };

@@ -33,7 +33,8 @@ impl Step {
 }
 
 fn renew() -> LeaseAction {
-    let (part, rows) = (0, (3, 9));
+    let part = 0;
+    let rows = (3, 9);
     LeaseAction::Renew { part, rows }
 }
 

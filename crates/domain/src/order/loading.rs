@@ -66,7 +66,8 @@ impl Activity {
 impl fmt::Display for Loading {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (_, _, unit, text) = ACTIVITIES[self.activity as usize];
-        let (done, total) = (self.done, self.total);
+        let done = self.done;
+        let total = self.total;
         let Some(percent) = done.saturating_mul(100).checked_div(total) else {
             return f.write_str(text);
         };
@@ -77,7 +78,8 @@ impl fmt::Display for Loading {
             true => (f64::from(1 << 20), "MiB"),
             false => (f64::from(1 << 30), "GiB"),
         };
-        let (done, total) = (done as f64 / size, total as f64 / size);
+        let done = done as f64 / size;
+        let total = total as f64 / size;
         write!(f, "{text}: {done:.1} of {total:.1} {unit} ({percent} %)")
     }
 }

@@ -41,7 +41,8 @@ impl FileManifest {
 
     /// Where the `bytes` bytes are that begin at `offset`.
     pub fn spans(&self, offset: u64, bytes: u64) -> Vec<Span> {
-        let (mut start, mut spans) = (0_u64, Vec::new());
+        let mut start = 0_u64;
+        let mut spans = Vec::new();
         for chunk in &self.chunks {
             let within = |at: u64| at.saturating_sub(start).min(chunk.bytes);
             let range = within(offset)..within(offset.saturating_add(bytes));

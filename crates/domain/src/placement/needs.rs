@@ -38,7 +38,8 @@ pub struct Needs {
 
 impl Needs {
     pub fn of(spec: &Spec) -> Needs {
-        let (resources, train) = (&spec.resources, &spec.train);
+        let resources = &spec.resources;
+        let train = &spec.train;
         let (cuda_device, gpu_device) = match train.device {
             DeviceSpec::Cuda(number) => (Some(number), None),
             DeviceSpec::Gpu(Some(number)) => (None, Some(number)),

@@ -57,7 +57,8 @@ pub(super) fn kinds<'a>(
 ) -> Result<Vec<Kind<'a>>, Skip> {
     let resources = &spec.resources;
     let singly = |slots: Unit| slots.map(|slot| slot..slot + 1);
-    let (mut kinds, mut problem): (Vec<Kind<'a>>, Option<Skip>) = (Vec::new(), None);
+    let mut kinds: Vec<Kind<'a>> = Vec::new();
+    let mut problem: Option<Skip> = None;
     let mut end = 0;
     while end < devices.len() {
         let slots = slots_of_device(devices, end);
@@ -155,7 +156,8 @@ fn combine(units: &[Unit], needed: usize, any_slots: bool) -> Vec<Vec<Slot>> {
         let slots = units.iter().cloned().flatten();
         slots.map(|slot| Slot(slot as u16)).collect()
     };
-    let (mut places, mut rest) = (Vec::new(), Vec::new());
+    let mut places = Vec::new();
+    let mut rest = Vec::new();
     for neighbours in units.chunk_by(|a, b| a.end == b.start) {
         let whole = neighbours.chunks_exact(needed);
         rest.extend_from_slice(whole.remainder());
@@ -270,7 +272,8 @@ pub fn is_place_for(spec: &Spec, worker: &WorkerInfo, place: &Place) -> bool {
 
 /// Names the device or slots that a member needs.
 pub(super) fn lack_of_device(spec: &Spec) -> Skip {
-    let (gpu, slots) = (spec.resources.gpu, spec.resources.slots);
+    let gpu = spec.resources.gpu;
+    let slots = spec.resources.slots;
     let device = match &spec.train.device {
         DeviceSpec::Cuda(n) => format!("cuda:{n}"),
         DeviceSpec::Gpu(Some(n)) => format!("GPU {n}"),

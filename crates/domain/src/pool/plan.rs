@@ -59,7 +59,8 @@ pub(super) fn decide_jobs(situation: &Situation, supplies: &[Supply<'_>]) -> Pla
     for demand in &situation.demands {
         present.retain(|(machine, load)| load.has_idle_slot(&machine.info));
         let suitable = suitable_pools(demand, supplies);
-        let (mut wanted, mut class) = (demand.members, None);
+        let mut wanted = demand.members;
+        let mut class = None;
         if demand.group.0 > 1 {
             let here;
             (class, here) = largest_class(demand, &present);

@@ -163,7 +163,8 @@ impl Pool {
     pub fn observe(&mut self, now: Now, situation: &Situation, workers: &BTreeMap<&str, &Machine>) {
         let mut own = Vec::new();
         for (name, job) in &mut self.jobs {
-            let (worker, had_joined) = (workers.get(name.as_str()), job.has_joined);
+            let worker = workers.get(name.as_str());
+            let had_joined = job.has_joined;
             let is_lost = situation.lost_jobs.contains(name);
             job.observe(now, worker.is_some(), is_lost, self.settings.can_list);
             own.extend(worker.copied());
@@ -275,7 +276,8 @@ impl Pool {
             match job.phase {
                 Phase::MustStop { at } if now >= at && can_stop => {
                     job.enter(now, Phase::Stopping);
-                    let (job, has_failed) = (name.clone(), job.failure.is_some());
+                    let has_failed = job.failure.is_some();
+                    let job = name.clone();
                     requests.push(Request::Stop { job, has_failed });
                 }
                 Phase::Gone => {
@@ -334,7 +336,8 @@ impl Pool {
     }
 
     pub fn document(&self, now: Now) -> PoolDocument {
-        let (settings, failures) = (&self.settings, &self.failures);
+        let settings = &self.settings;
+        let failures = &self.failures;
         let failure = (failures.count > 0).then(|| failures.last_reason.clone());
         let (state, reason) = match (self.list_error(), &self.limit) {
             _ if self.listed.is_none() => ("starting", None),

@@ -117,7 +117,9 @@ impl Situation<'_> {
 
     /// - `purpose`: differs between the sweeps of a retraining.
     fn request(&self, retraining: &Retraining, purpose: &str) -> u64 {
-        let (name, number, started) = (self.name, retraining.number, retraining.started);
+        let name = self.name;
+        let number = retraining.number;
+        let started = retraining.started;
         let digest = Digest::of(format!("{name} {number} {started} {purpose}").as_bytes());
         u64::from_str_radix(&digest.hex()[..16], 16).unwrap_or_default()
     }
@@ -140,7 +142,8 @@ impl Situation<'_> {
     }
 
     fn control(&self, sweep: &Sweep, action: SweepAction) -> Command {
-        let (sweep, at) = (sweep.id, self.at);
+        let sweep = sweep.id;
+        let at = self.at;
         Command::ControlSweep { sweep, action, at }
     }
 
@@ -197,7 +200,8 @@ fn job_spec(retraining: &Retraining, job: Job, now: &Situation<'_>) -> Result<Sp
 }
 
 fn describe_end(sweep: &Sweep) -> String {
-    let (name, state) = (&sweep.name, sweep.state.name());
+    let name = &sweep.name;
+    let state = sweep.state.name();
     match &sweep.reason {
         Some(reason) => format!("{name} is {state}: {reason}"),
         None => format!("{name} is {state}"),
@@ -268,10 +272,8 @@ fn await_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
 
 /// The servers of a deployment without an alias switch to each version that is registered.
 fn check_may_register(retraining: &Retraining, now: &Situation<'_>) -> Result<(), String> {
-    let (model, sweep) = (
-        &now.deployment.model,
-        retraining.last_sweep().unwrap_or_default(),
-    );
+    let model = &now.deployment.model;
+    let sweep = retraining.last_sweep().unwrap_or_default();
     match retraining.doubt() {
         Some(doubt) if now.is_newest_served => Err(format!(
             "the new model {doubt}; to serve it anyway: bonfire model register {sweep} {model}"

@@ -59,7 +59,8 @@ fn compared(goal: Goal, served: f64, new: f64) -> Comparison {
 }
 
 fn next(rest: &str) -> NextSweep {
-    let (spec, dataset) = (spec(rest), None);
+    let spec = spec(rest);
+    let dataset = None;
     NextSweep { spec, dataset }
 }
 

@@ -128,7 +128,8 @@ mod tests {
         submit(&mut cluster, Some("bob"), "again", 2);
         for at in 10..200 {
             let action = [SweepAction::Pause, SweepAction::Resume][at % 2].clone();
-            let (sweep, at) = (SweepId(0), WallMs(at as u64));
+            let sweep = SweepId(0);
+            let at = WallMs(at as u64);
             apply(
                 &mut cluster,
                 Some("bob"),

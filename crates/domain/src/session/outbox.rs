@@ -65,10 +65,8 @@ impl Outbox {
 
     pub fn acknowledge(&mut self, sequence: u64) {
         self.events.remove(&sequence);
-        let (was_sent, is_other) = (
-            self.sent.remove(&sequence).is_some(),
-            self.others.remove(&sequence),
-        );
+        let was_sent = self.sent.remove(&sequence).is_some();
+        let is_other = self.others.remove(&sequence);
         self.sent_evaluations -= usize::from(was_sent && !is_other);
     }
 

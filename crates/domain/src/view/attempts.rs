@@ -72,7 +72,8 @@ pub(super) fn attempts(sweep: &Sweep, trial: &Trial) -> Vec<AttemptDocument> {
 }
 
 pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> {
-    let (spec, last) = (sweep.spec_of(trial), trial.history.last()?);
+    let spec = sweep.spec_of(trial);
+    let last = trial.history.last()?;
     let mut program = spec.program.clone()?;
     if let Some((_, command, groups)) = sweep
         .named

@@ -101,7 +101,8 @@ pub fn notable_holds(cluster: &Cluster, leader: &Leader) -> BTreeMap<HoldKey, Ho
     });
     let entry = |hold: &Hold<'_>| {
         let one = HoldDocument::of(cluster, hold);
-        let (name, state) = (hold.name.to_owned(), one.state.clone());
+        let name = hold.name.to_owned();
+        let state = one.state.clone();
         ((name, state, one.device.clone(), one.sweep.clone()), one)
     };
     holds.iter().map(entry).collect()
@@ -122,7 +123,8 @@ pub(super) fn unsaved(
             continue;
         };
         let devices = place.devices(&worker.info).into_iter().map(str::to_owned);
-        let (name, saved) = (sweep.label_of(trial.number), trial.last_checkpoint());
+        let name = sweep.label_of(trial.number);
+        let saved = trial.last_checkpoint();
         let since = saved.map_or(record.started, |saved| saved.written.max(record.started));
         match all.iter_mut().find(|known| known.trial == name) {
             Some(known) => known.devices.extend(devices),

@@ -58,7 +58,8 @@ impl PoolDocument {
             format!("{count} {jobs} {state}{reason}")
         };
         let pause = self.paused_seconds.map(|seconds| {
-            let (minutes, name) = (seconds.div_ceil(60), &self.pool);
+            let minutes = seconds.div_ceil(60);
+            let name = &self.pool;
             format!("paused after repeated failures, for {minutes} min or until bonfire fleet resume {name}")
         });
         let jobs = alike.into_iter().rev().take(REASONS_MAX).map(text);

@@ -198,7 +198,9 @@ pub fn provenance(
                 .map(|valid| ("data.valid".to_owned(), valid)),
         );
     }
-    let (mut settings, mut variables, mut packages) = (Facts::new(), Facts::new(), Facts::new());
+    let mut settings = Facts::new();
+    let mut variables = Facts::new();
+    let mut packages = Facts::new();
     if !is_replaced {
         flatten("", &spec.resolved(), &mut settings);
         settings.retain(|key, _| program.is_some() || !trial.parameters.contains_key(key));

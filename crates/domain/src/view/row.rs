@@ -179,7 +179,8 @@ fn at_rungs(sweep: &Sweep, trial: &Trial) -> Vec<f64> {
     let metrics = sweep.metrics_of(trial.number);
     let may_be_feasible = |step| metrics.is_none_or(|metrics| metrics.may_be_feasible_at(step));
     let mut rungs = sweep.scheduler().all_rungs().into_iter().peekable();
-    let (mut best, mut values) = (None, Vec::new());
+    let mut best = None;
+    let mut values = Vec::new();
     for observation in &trial.observations {
         let value = observation.value;
         if may_be_feasible(observation.step) && best.is_none_or(|best| goal.better(value, best)) {

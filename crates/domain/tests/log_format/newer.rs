@@ -46,7 +46,9 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         sequence: 9,
         attempt: Some(id),
     };
-    let (step, epoch, value) = (1_200, 4, 0.97);
+    let step = 1_200;
+    let epoch = 4;
+    let value = 0.97;
     let withdrawn = WorkerEvent::Withdrawn {
         id,
         step,
@@ -58,7 +60,8 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         slots: vec![Slot(4), Slot(12)],
     }];
     let end = failed(Failure::Command, "exit code 1");
-    let (worker, gpu) = (WorkerId(0xfeed), || Some("cuda:1".to_owned()));
+    let worker = WorkerId(0xfeed);
+    let gpu = || Some("cuda:1".to_owned());
     let closure = Closure {
         worker,
         name: "host-1234".to_owned(),
@@ -69,8 +72,11 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         by: Some("ann".to_owned()),
         since: at,
     };
-    let (from, to, name) = (worker, WorkerId(7), "host-0007".to_owned());
-    let (device, reason) = (gpu(), "it runs elsewhere".to_owned());
+    let from = worker;
+    let to = WorkerId(7);
+    let name = "host-0007".to_owned();
+    let device = gpu();
+    let reason = "it runs elsewhere".to_owned();
     let members = vec![(id, places[0].clone())];
     let evict = Command::Evict {
         id,

@@ -130,7 +130,8 @@ fn order(rows: &mut [TrialRow]) -> String {
 
 /// The first attempt of a trial.
 fn first_attempt(number: u32) -> AttemptId {
-    let (trial, attempt) = (id(number), Attempt(1));
+    let trial = id(number);
+    let attempt = Attempt(1);
     AttemptId { trial, attempt }
 }
 

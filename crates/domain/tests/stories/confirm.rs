@@ -68,7 +68,8 @@ fn the_best_mean_wins_and_a_clear_loser_gets_two_seeds() {
             "limit: {{ trials: 5 }}\n  scheduler: {{ kind: {scheduler} }}"
         ));
         let document = finish(&mut story);
-        let (best, confirmation) = (document.best.unwrap(), document.confirmation.unwrap());
+        let best = document.best.unwrap();
+        let confirmation = document.confirmation.unwrap();
         let model = document
             .trials
             .iter()
@@ -120,11 +121,9 @@ fn a_search_that_continues_keeps_the_repeats_of_its_candidates() {
         trials: Some(Some(6)),
         ..Limits::default()
     };
-    let (sweep, action, at) = (
-        SweepId(0),
-        SweepAction::Extend { limits },
-        story.time().wall,
-    );
+    let sweep = SweepId(0);
+    let action = SweepAction::Extend { limits };
+    let at = story.time().wall;
     story.apply(None, vec![Command::ControlSweep { sweep, action, at }]);
     let after = finish(&mut story);
     assert_eq!(after.trials.len(), before.trials.len() + 1);

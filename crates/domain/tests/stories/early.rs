@@ -108,7 +108,8 @@ fn killed_early_trial_waits_for_its_promotion() {
 #[test]
 fn failed_early_trial_waits_for_its_promotion() {
     let mut story = with_an_early_trial();
-    let (failure, detail) = (Failure::NonFinite { step: 2 }, String::new());
+    let failure = Failure::NonFinite { step: 2 };
+    let detail = String::new();
     story.end(1, 1, AttemptEnd::Failed { failure, detail });
     story.pass(50);
     assert_eq!(trial(&story, 1).state.name(), "paused");
@@ -145,7 +146,8 @@ fn users_can_stop_and_resume_a_recalled_trial() {
         story
     };
     let control = |story: &mut Story, action| {
-        let (trial, at) = (story.current(1).trial, WallMs(0));
+        let trial = story.current(1).trial;
+        let at = WallMs(0);
         story.apply(None, vec![Command::ControlTrial { trial, action, at }]);
     };
     let mut story = recalled();
@@ -197,7 +199,8 @@ fn early_trial_may_reach_its_next_rung_before_its_promotion() {
 #[test]
 fn early_trial_waits_after_a_pause() {
     let mut story = with_an_early_trial();
-    let (sweep, at) = (SweepId(0), WallMs(0));
+    let sweep = SweepId(0);
+    let at = WallMs(0);
     let control = |action| vec![Command::ControlSweep { sweep, action, at }];
     story.apply(None, control(SweepAction::Pause));
     for number in [1, 2] {

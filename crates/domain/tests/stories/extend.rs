@@ -39,7 +39,8 @@ fn train(story: &mut Story, fails: impl Fn(u32) -> bool) {
             continue;
         }
         let trial = sweep(story).trial(number).unwrap().into_owned();
-        let (from, target) = (trial.epochs() + 1, trial.target_epoch);
+        let from = trial.epochs() + 1;
+        let target = trial.target_epoch;
         for epoch in from..=target {
             let value = f64::from(number) + 1.0 / epoch as f64;
             story.observe(1, number, epoch, value);
@@ -60,7 +61,8 @@ fn states(story: &Story) -> Vec<&'static str> {
 
 fn extend(limits: Limits) -> Command {
     let action = SweepAction::Extend { limits };
-    let (sweep, at) = (SWEEP, WallMs(2_000_000));
+    let sweep = SWEEP;
+    let at = WallMs(2_000_000);
     Command::ControlSweep { sweep, action, at }
 }
 
@@ -323,7 +325,8 @@ fn a_resumed_trial_may_take_longer_than_the_limit_of_its_sweep() {
         story.end(1, number, AttemptEnd::Stopped);
     }
     assert!(sweep(&story).state.is_terminal(), "{}", story.text);
-    let (trial, at) = (story.current(0).trial, story.time().wall);
+    let trial = story.current(0).trial;
+    let at = story.time().wall;
     let action = TrialAction::Resume;
     story.apply(None, vec![Command::ControlTrial { trial, action, at }]);
     story.pass(100);
@@ -338,7 +341,8 @@ fn check_resumed(scheduler: &str, resume: TrialAction, expected: u64) {
     story.join(1, 1);
     story.submit(&noop(&SOBOL.replace("SCHEDULER", scheduler)));
     story.observe(1, 0, 1, 1.0);
-    let (trial, at) = (story.current(0).trial, story.time().wall);
+    let trial = story.current(0).trial;
+    let at = story.time().wall;
     let control = |story: &mut Story, action| {
         let action = story.cluster.action_on_trial(trial, action);
         story.apply(None, vec![Command::ControlTrial { trial, action, at }]);
@@ -365,7 +369,8 @@ fn a_trial_continues_although_its_worker_was_lost_when_the_sweep_stopped() {
     let mut story = Story::new();
     story.join(1, 1);
     story.submit(&noop(&SOBOL.replace("SCHEDULER", "none")));
-    let (reason, at) = ("limit.time is over".to_owned(), story.time().wall);
+    let reason = "limit.time is over".to_owned();
+    let at = story.time().wall;
     let stop = Command::ControlSweep {
         sweep: SWEEP,
         action: SweepAction::Stop { reason },
@@ -393,7 +398,8 @@ fn a_trial_can_be_resumed_while_its_sweep_stops() {
     };
     story.apply(None, vec![cancel]);
     assert_eq!(states(&story), ["running", "running", "cancelled"]);
-    let (trial, action) = (story.current(2).trial, TrialAction::Resume);
+    let trial = story.current(2).trial;
+    let action = TrialAction::Resume;
     story.apply(None, vec![Command::ControlTrial { trial, action, at }]);
     for number in 0..2 {
         story.end(1, number, AttemptEnd::Stopped);

@@ -392,7 +392,8 @@ fn a_member_that_has_joined_too_late_is_stopped() {
 #[test]
 fn a_trial_is_not_complete_if_its_first_member_is_lost_before_the_last_checkpoint() {
     let mut story = elastic();
-    let (worker, at) = (WorkerId(1), story.time().wall);
+    let worker = WorkerId(1);
+    let at = story.time().wall;
     story.apply(None, vec![Command::Lose { worker, at }]);
     end(&mut story, 2, 1, AttemptEnd::Reached);
     story.pass(1_000);
@@ -405,7 +406,8 @@ fn a_trial_continues_with_fewer_workers_after_an_edit() {
     let fewer = command(&story, "resources.workers=1").unwrap();
     let refused = refusal(&story, fewer).to_string();
     assert!(refused.contains("pause the sweep"), "{refused}");
-    let (worker, at) = (WorkerId(2), story.time().wall);
+    let worker = WorkerId(2);
+    let at = story.time().wall;
     story.apply(None, vec![Command::Lose { worker, at }]);
     end(&mut story, 1, 0, AttemptEnd::Stopped);
     story.pass(1_000);

@@ -176,7 +176,8 @@ fn a_waiting_trial_keeps_the_checkpoint_from_which_it_continues() {
     let trial = story.current(0).trial;
     let state = story.cluster.trial(trial).unwrap().state;
     assert_eq!(state.name(), "pending");
-    let (step, at) = (1, WallMs(0));
+    let step = 1;
+    let at = WallMs(0);
     let delete = Command::DeleteCheckpoint { trial, step, at };
     let refused = story.cluster.apply(LogIndex(999), delete);
     assert_eq!(refused, [Effect::Refused(Refusal::StillReferenced)]);
@@ -228,7 +229,9 @@ fn a_trial_of_a_paused_sweep_does_not_start_soon() {
     let mut story = Story::new();
     story.join(1, 1);
     story.submit(&noop(&SOBOL.replace("SCHEDULER", "none")));
-    let (sweep, action, at) = (SweepId(0), SweepAction::Pause, WallMs(0));
+    let sweep = SweepId(0);
+    let action = SweepAction::Pause;
+    let at = WallMs(0);
     story.apply(None, vec![Command::ControlSweep { sweep, action, at }]);
     for number in 0..2 {
         story.end(1, number, AttemptEnd::Yielded);
@@ -285,7 +288,8 @@ fn progress_of_preparing_data_is_shown() {
     let mut story = Story::new();
     story.join(1, 1);
     story.submit(&noop(""));
-    let (id, worker) = (story.current(0), WorkerId(1));
+    let id = story.current(0);
+    let worker = WorkerId(1);
     let heartbeat = |loading: Vec<Loading>| {
         let status = WorkerStatus {
             attempts: vec![id],

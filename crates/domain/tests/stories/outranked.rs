@@ -100,7 +100,8 @@ fn commands_say_why_checkpoints_are_gone() {
     assert_eq!((space.bytes, space.trials), (1, 1));
     let error = select::checkpoint(&story.cluster, "story/0", true).unwrap_err();
     assert!(error.to_string().contains("checkpoint.keep.trials"));
-    let (trial, at) = (sweep(&story).id_of(0), WallMs(0));
+    let trial = sweep(&story).id_of(0);
+    let at = WallMs(0);
     let actions = [TrialAction::Resume, TrialAction::TrainTo { epochs: 9 }];
     let resumes = actions.map(|action| Command::ControlTrial { trial, action, at });
     for command in resumes.into_iter().chain([fork(&story, 0, 1)]) {
@@ -121,7 +122,8 @@ fn versions_that_would_ignore_the_setting_can_read_neither_log_nor_snapshot() {
             origin: Origin::default(),
             at: WallMs(0),
         };
-        let (who, command) = ("ann".to_owned(), Box::new(submit));
+        let who = "ann".to_owned();
+        let command = Box::new(submit);
         let commands = [Command::By { who, command }];
         let entry = command::encode(&commands);
         assert_eq!(command::decode(&entry).unwrap(), commands);
@@ -174,7 +176,8 @@ fn step_trial(story: &mut Story, dice: &mut Dice) {
         _ if trial.stop_request.is_some() => AttemptEnd::Stopped,
         _ if epoch >= target => AttemptEnd::Reached,
         _ => {
-            let (id, epoch) = (story.current(number), target.min(epoch + 2));
+            let id = story.current(number);
+            let epoch = target.min(epoch + 2);
             let value = [dice.value(), f64::NAN][usize::from(dice.below(25) == 0)];
             let metrics = BTreeMap::from([("mb".to_owned(), dice.value())]);
             let event = WorkerEvent::evaluation(id, (epoch, epoch), value, metrics, None);
@@ -193,7 +196,8 @@ fn step_trial(story: &mut Story, dice: &mut Dice) {
 
 /// A user does something that may be refused.
 fn step_user(story: &mut Story, dice: &mut Dice) {
-    let (sweep, at) = (sweep(story), story.time().wall);
+    let sweep = sweep(story);
+    let at = story.time().wall;
     let number = dice.below(sweep.next as usize) as u32;
     let trial = sweep.id_of(number);
     let on_trial = |action| Command::ControlTrial { trial, action, at };
@@ -252,7 +256,8 @@ fn check_step(before: &Sweep, after: &Sweep, count: usize) {
     let with_weights = ended.filter(|trial| !trial.checkpoints.is_empty()).count();
     let had_weights = holders(before);
     for trial in &trials {
-        let (number, is_empty) = (trial.number, trial.checkpoints.is_empty());
+        let number = trial.number;
+        let is_empty = trial.checkpoints.is_empty();
         let is_dropped = after.has_dropped_checkpoints(number);
         assert!(is_dropped || !is_empty || !had_weights.contains(&number));
         assert!(!is_dropped || (is_empty && is_ended(trial)), "{number}");
@@ -323,7 +328,8 @@ fn the_setting_changes_no_result_and_takes_no_weights_from_winners() {
             println!("{search:?}, seed {seed}");
             let count = 1 + seed as usize % 2;
             let run = |keep: &str| history(&text(keep, 10, search), seed, false);
-            let (all, few) = (run("all"), run(&count.to_string()));
+            let all = run("all");
+            let few = run(&count.to_string());
             let results = |sweep: &Sweep| {
                 let trials = sweep.trials();
                 let results = trials

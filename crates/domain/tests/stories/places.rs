@@ -212,7 +212,8 @@ fn edited_limits_are_sent_again_with_each_heartbeat() {
         assert_eq!(warning.is_some(), number == OLD, "{warning:?}");
         let command = edit.command(SweepId(0), String::new(), story.time().wall);
         story.apply(None, vec![command]);
-        let (worker, status) = (WorkerId(number), WorkerStatus::default());
+        let worker = WorkerId(number);
+        let status = WorkerStatus::default();
         story.lead(Input::Heartbeat { worker, status });
         assert_eq!(story.text.matches("RaiseLimits").count(), orders);
     }
@@ -296,13 +297,15 @@ fn fits_one_model(wish: Wish, machines: &[&str], taken: &[Taken]) -> bool {
 /// Checks that each attempt has what it has asked for, and that nothing is given twice.
 fn count_taken(machines: &[&str], attempts: &[(Wish, Vec<Place>)]) -> Vec<Taken> {
     let idle = vec![Taken::default(); machines.len()];
-    let (mut all, mut slots) = (idle.clone(), BTreeSet::new());
+    let mut all = idle.clone();
+    let mut slots = BTreeSet::new();
     for (wish, places) in attempts {
         let mut models = BTreeSet::new();
         for place in places {
             assert!(place.slot_ids().all(|slot| slots.insert(slot)));
             let index = place.worker.0 as usize - 1;
-            let (taken, numbers) = (&mut all[index], place.slots.iter().map(|s| s.0 as usize));
+            let taken = &mut all[index];
+            let numbers = place.slots.iter().map(|s| s.0 as usize);
             taken.slots += numbers.clone().filter(|slot| *slot < 4).count() as u64;
             taken.memory_gib += wish.memory_gib;
             let gpus: BTreeSet<usize> = numbers

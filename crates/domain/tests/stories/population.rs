@@ -333,7 +333,9 @@ fn outdated_decisions_are_refused_and_change_nothing() {
     check(cluster, exploit(1, 3, 0, 2), "no checkpoint at step 2");
     check(cluster, exploit(7, 3, 0, 3), "no such trial");
     let mut paused = cluster.clone();
-    let (sweep, action, at) = (SweepId(0), SweepAction::Pause, WallMs(0));
+    let sweep = SweepId(0);
+    let action = SweepAction::Pause;
+    let at = WallMs(0);
     paused.apply(LogIndex(998), Command::ControlSweep { sweep, action, at });
     check(&paused, exploit(1, 3, 0, 3), "cannot fork: it is paused");
     let mut full = started(1, "limit: { trials: 3 }");
@@ -361,7 +363,8 @@ fn outdated_decisions_are_refused_and_change_nothing() {
 #[test]
 fn a_trial_lost_at_the_end_of_an_interval_continues_after_a_pause() {
     let mut story = started(1, PLAIN);
-    let (sweep_id, at) = (SweepId(0), WallMs(0));
+    let sweep_id = SweepId(0);
+    let at = WallMs(0);
     let control = |action| {
         vec![Command::ControlSweep {
             sweep: sweep_id,

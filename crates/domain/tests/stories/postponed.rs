@@ -14,7 +14,8 @@ fn started() -> (Story, AttemptId, AttemptId) {
     story.join(1, 2);
     let search = SOBOL.replace("SCHEDULER", "none");
     story.submit(&noop(&search.replace("trials: 3", "trials: 2")));
-    let (first, second) = (story.current(0), story.current(1));
+    let first = story.current(0);
+    let second = story.current(1);
     (story, first, second)
 }
 

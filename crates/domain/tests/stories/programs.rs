@@ -34,7 +34,8 @@ fn start(slots: usize, rest: &str) -> Story {
 }
 
 fn blob(text: &str) -> BlobRef {
-    let (digest, bytes) = (Digest::of(text.as_bytes()), text.len() as u64);
+    let digest = Digest::of(text.as_bytes());
+    let bytes = text.len() as u64;
     BlobRef { digest, bytes }
 }
 
@@ -49,7 +50,8 @@ fn retry(story: &mut Story, files: &str) {
     let action = SweepAction::Retry {
         spec: Some(spec.canonical()),
     };
-    let (sweep, at) = (SweepId(0), story.time().wall);
+    let sweep = SweepId(0);
+    let at = story.time().wall;
     story.apply(None, vec![Command::ControlSweep { sweep, action, at }]);
 }
 
@@ -201,7 +203,8 @@ fn a_program_starts_again_with_all_workers_that_are_left() {
     (1..=3).for_each(|number| join(&mut story, number, 1));
     story.submit(&program(ELASTIC));
     check_members(&story, 1, 3);
-    let (worker, at) = (WorkerId(3), story.time().wall);
+    let worker = WorkerId(3);
+    let at = story.time().wall;
     story.apply(None, vec![Command::Lose { worker, at }]);
     end_member(&mut story, 1, 0, AttemptEnd::Stopped);
     story.pass(1_000);
@@ -272,7 +275,8 @@ fn the_load_of_gpus_is_shown_while_their_worker_is_connected() {
 
 #[test]
 fn a_program_is_not_complete_if_rank_0_exits_with_0_because_another_worker_leaves() {
-    let (leaves, exits) = ((2, 1, AttemptEnd::Yielded), (1, 0, AttemptEnd::Reached));
+    let leaves = (2, 1, AttemptEnd::Yielded);
+    let exits = (1, 0, AttemptEnd::Reached);
     let check = |ends: [&(u64, u16, AttemptEnd); 2], state: &str, attempts: u32| {
         let mut story = Story::new();
         (1..=2).for_each(|number| join(&mut story, number, 1));
@@ -297,7 +301,8 @@ fn first_epochs(story: &Story) -> Vec<FirstEpoch> {
 }
 
 fn warn(story: &mut Story, number: u32, topic: &str) {
-    let (id, topic) = (story.current(number), topic.to_owned());
+    let id = story.current(number);
+    let topic = topic.to_owned();
     let text = format!("of {number}");
     story.report(1, "warning", WorkerEvent::Warned { id, topic, text });
 }
@@ -313,7 +318,8 @@ fn trials_count_their_epochs_like_their_checkpoints_and_the_earlier_trials() {
     assert_eq!(first_epochs(&story), [One, One]);
 
     let mut story = start(2, SEARCH);
-    let (id, from_zero) = (story.current(0), true);
+    let id = story.current(0);
+    let from_zero = true;
     story.report(1, "from 0", WorkerEvent::CountsEpochs { id, from_zero });
     story.observe(1, 0, 1, 0.5);
     story.save(1, 0, 1, 0.5);

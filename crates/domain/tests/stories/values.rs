@@ -293,7 +293,8 @@ fn the_mean_of_a_trial_that_was_cut_short_does_not_win() {
     let mut story = start(2, ", value: mean", "");
     complete(&mut story, 0, &[1.0, 5.0]);
     observe(&mut story, 1, &[2.0]);
-    let (trial, at) = (story.current(1).trial, story.time().wall);
+    let trial = story.current(1).trial;
+    let at = story.time().wall;
     let action = TrialAction::Stop;
     story.apply(None, vec![Command::ControlTrial { trial, action, at }]);
     story.end(1, 1, AttemptEnd::Stopped);

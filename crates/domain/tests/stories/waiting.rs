@@ -147,7 +147,8 @@ fn all_members_move_if_one_waits_for_a_disk_for_long_enough() {
     assert!(!story.text.contains("Stop"), "{}", story.text);
     story.pass(100);
     for (worker, member) in [(2, 1), (1, 0)] {
-        let (id, end) = (id.of_member(member), AttemptEnd::Stopped);
+        let id = id.of_member(member);
+        let end = AttemptEnd::Stopped;
         story.report(worker, "a member ended", WorkerEvent::Ended { id, end });
     }
     let members = story.cluster.fleet().members(story.current(0));

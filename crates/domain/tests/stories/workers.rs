@@ -238,7 +238,8 @@ fn a_promoted_trial_on_several_slots_does_not_starve() {
         let attempts: Vec<AttemptId> = worker.attempts().map(|(_, id)| id).collect();
         for id in attempts {
             let epoch = story.cluster.trial(id.trial).unwrap().target_epoch;
-            let (step, value) = (epoch, f64::from(id.trial.number));
+            let step = epoch;
+            let value = f64::from(id.trial.number);
             let observed = WorkerEvent::Observed {
                 id,
                 step,
@@ -259,7 +260,8 @@ fn a_promoted_trial_on_several_slots_does_not_starve() {
 fn a_drained_worker_gets_no_new_trials() {
     let mut story = Story::new();
     story.join(1, 1);
-    let (worker, at) = (WorkerId(1), story.time().wall);
+    let worker = WorkerId(1);
+    let at = story.time().wall;
     let admit = |admission| {
         vec![Command::Admit {
             worker,
@@ -285,7 +287,8 @@ fn events_are_accepted_after_a_worker_joined_with_an_old_heartbeat() {
     story.join(1, 1);
     story.submit(&noop(""));
     story.observe(1, 0, 1, 1.0);
-    let (worker, at) = (WorkerId(1), story.time().wall);
+    let worker = WorkerId(1);
+    let at = story.time().wall;
     story.apply(None, vec![Command::Lose { worker, at }]);
     for first_unacknowledged in [1, 2] {
         let status = WorkerStatus {
@@ -321,7 +324,8 @@ fn a_trial_continues_in_its_numerics_class_if_possible() {
     story.join_as(other.clone(), None);
     story.join(3, 1);
     story.end(1, 0, failed());
-    let (worker, at) = (WorkerId(1), story.time().wall);
+    let worker = WorkerId(1);
+    let at = story.time().wall;
     story.apply(None, vec![Command::Lose { worker, at }]);
     story.pass(1_000);
     let slot = trial(&story).slot.unwrap();
@@ -345,7 +349,8 @@ fn a_trial_continues_in_its_numerics_class_if_possible() {
 /// Lets the first trial fail with a disk error, and returns the worker of its next attempt.
 fn fail_to_store(story: &mut Story) -> u64 {
     let worker = |story: &Story| story.cluster.trial(id(0)).unwrap().slot.unwrap().worker.0;
-    let (failure, detail) = (Failure::Io, String::new());
+    let failure = Failure::Io;
+    let detail = String::new();
     story.end(worker(story), 0, AttemptEnd::Failed { failure, detail });
     story.pass(1_000);
     worker(story)

@@ -25,10 +25,8 @@ pub fn numerics_class() -> String {
 fn cache() -> String {
     let first_level = CACHE_INFO[0];
     // For smaller caches the kernels use these values.
-    let (bytes, ways) = (
-        first_level.cache_bytes.max(32 << 10),
-        first_level.associativity.max(2),
-    );
+    let bytes = first_level.cache_bytes.max(32 << 10);
+    let ways = first_level.associativity.max(2);
     format!("{bytes}/{ways}/{}", first_level.cache_line_bytes.max(64))
 }
 
@@ -133,7 +131,9 @@ fn elf_build_id(bytes: &[u8]) -> Option<&[u8]> {
     if bytes.get(..6)? != b"\x7fELF\x02\x01" {
         return None;
     }
-    let (table, size, count) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
+    let table = number(32, 8)?;
+    let size = number(54, 2)?;
+    let count = number(56, 2)?;
     for index in 0..count {
         let header = usize::try_from(table.checked_add(index * size)?).ok()?;
         if number(header, 4)? != PT_NOTE {

@@ -40,7 +40,8 @@ pub(crate) enum Reduction {
 impl Reduction {
     /// The result is in f32. If the dimension is long, a first stage reduces it to about the square root of its length.
     pub(crate) fn in_stages<const D: usize>(self, values: Tensor<D>, dim: usize) -> Tensor<D> {
-        let (length, count) = (values.dims()[dim], values.shape().num_elements());
+        let length = values.dims()[dim];
+        let count = values.shape().num_elements();
         let is_wide = length <= TERMS_MAX && count >= length * RESULTS_ENOUGH;
         if length <= SHORT || is_wide {
             return self.at_once(values, dim);

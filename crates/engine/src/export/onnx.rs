@@ -168,11 +168,9 @@ fn activate(builder: &mut Builder<'_>, x: &str, activation: Activation) -> Name 
             builder.op("Mul", &[x, &sigmoid], &[])
         }
         Activation::Gelu => {
-            let (root, one, half) = (
-                builder.floats(&[], &[std::f32::consts::SQRT_2]),
-                builder.floats(&[], &[1.0]),
-                builder.floats(&[], &[0.5]),
-            );
+            let root = builder.floats(&[], &[std::f32::consts::SQRT_2]);
+            let one = builder.floats(&[], &[1.0]);
+            let half = builder.floats(&[], &[0.5]);
             let scaled = builder.op("Div", &[x, &root], &[]);
             let erf = builder.op("Erf", &[&scaled], &[]);
             let sum = builder.op("Add", &[&erf, &one], &[]);
@@ -210,7 +208,8 @@ fn normalise(
     };
     // All channels form one group.
     let flat = builder.reshape(&x, &[-1, 1, channels * height * width]);
-    let (one, zero) = (builder.floats(&[1], &[1.0]), builder.floats(&[1], &[0.0]));
+    let one = builder.floats(&[1], &[1.0]);
+    let zero = builder.floats(&[1], &[0.0]);
     let epsilon = [Attribute::float("epsilon", 1e-5)];
     let flat = builder.op("InstanceNormalization", &[&flat, &one, &zero], &epsilon);
     let x = builder.reshape(&flat, &[-1, channels, height, width]);
@@ -326,7 +325,8 @@ fn transformer(
         let keep = cast(builder, &keep, FLOAT);
         let keep = builder.reshape(&keep, &[-1, context, 1]);
         let kept = builder.op("Mul", &[&x, &keep], &[]);
-        let (axis, one) = (builder.ints(&[1]), builder.floats(&[], &[1.0]));
+        let axis = builder.ints(&[1]);
+        let one = builder.floats(&[], &[1.0]);
         let keepdims = [Attribute::int("keepdims", 0)];
         let sum = builder.op("ReduceSum", &[&kept, &axis], &keepdims);
         let count = builder.op("ReduceSum", &[&keep, &axis], &keepdims);
@@ -431,7 +431,8 @@ fn add_outputs(
         }
         OutputShape::Value { mean, std } => {
             let exact = cast(builder, x, DOUBLE);
-            let (std, mean) = (builder.double(*std), builder.double(*mean));
+            let std = builder.double(*std);
+            let mean = builder.double(*mean);
             let scaled = builder.op("Mul", &[&exact, &std], &[]);
             let shifted = builder.op("Add", &[&scaled, &mean], &[]);
             let kind = if output.needs_f64() { DOUBLE } else { FLOAT };

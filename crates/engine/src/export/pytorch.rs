@@ -67,7 +67,8 @@ mod tests {
                 .flat_map(|value| value.to_le_bytes())
                 .collect::<Vec<u8>>()
         };
-        let (weight, gamma) = (bytes(&[1.0, 2.0, 3.0, 4.0, 5.0, 6.0]), bytes(&[7.0]));
+        let weight = bytes(&[1.0, 2.0, 3.0, 4.0, 5.0, 6.0]);
+        let gamma = bytes(&[7.0]);
         let views = [
             (
                 "a.weight",

@@ -8,7 +8,8 @@ use super::vector::{LIGHT_CHUNK, generate};
 
 /// `a + b`. burn computes it if their shapes or formats differ.
 pub(crate) fn add<const D: usize>(a: Tensor<D>, b: Tensor<D>) -> Tensor<D> {
-    let (shape, format) = (a.dims(), a.dtype());
+    let shape = a.dims();
+    let format = a.dtype();
     if !has_kernels(&a) || (shape, format) != (b.dims(), b.dtype()) {
         return a + b;
     }

@@ -37,7 +37,8 @@ pub enum Mask<'a> {
 ///
 /// - `x`: shape `[rows, positions, width]`.
 pub fn self_attention(layer: &MultiHeadAttention, x: Tensor<3>, mask: Mask<'_>) -> Tensor<3> {
-    let ([rows, positions, width], device) = (x.dims(), x.device());
+    let [rows, positions, width] = x.dims();
+    let device = x.device();
     let fits = !matches!(mask, Mask::Padding(padding) if padding.dims() != [rows, positions]);
     if !has_kernels(&x) || layer.quiet_softmax || !fits {
         let is_hidden = match mask {
@@ -121,7 +122,8 @@ impl Attention {
             0..self.is_padding.len() / self.positions * self.heads,
             #[inline(always)]
             |_, head| {
-                let (start, mut packed) = (head / self.heads * row, [(); I].map(|()| self.zeros()));
+                let start = head / self.heads * row;
+                let mut packed = [(); I].map(|()| self.zeros());
                 for (panels, input) in packed.iter_mut().zip(inputs) {
                     let input = &input[start..][..row];
                     self.each_line(
@@ -236,7 +238,8 @@ impl Attention {
     /// The softmax of the scores.
     #[inline(always)]
     fn weights(&self, tile: Tile, q: &Panels, k: &Panels) -> Vec<Line> {
-        let (mut scores, scale) = (self.dot_products(tile, q, k), self.scale());
+        let mut scores = self.dot_products(tile, q, k);
+        let scale = self.scale();
         for score in bytemuck::cast_slice_mut::<_, f32>(&mut scores) {
             *score *= scale;
         }
@@ -262,7 +265,8 @@ impl Attention {
             .iter_mut()
             .enumerate()
         {
-            let (key, query) = (index as u32 / LANES as u32, index as u32 % LANES as u32);
+            let key = index as u32 / LANES as u32;
+            let query = index as u32 % LANES as u32;
             let offset = key.wrapping_mul(self.positions as u32).wrapping_add(query);
             *value *= mask.factor(first.wrapping_add(offset));
         }

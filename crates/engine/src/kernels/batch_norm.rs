@@ -41,7 +41,8 @@ fn normalize<const D: usize>(
     parameters: [Tensor<1>; 2],
     epsilon: f32,
 ) -> (Tensor<D>, [Tensor<1>; 2]) {
-    let (shape, device) = (x.dims(), x.device().inner());
+    let shape = x.dims();
+    let device = x.device().inner();
     let channels = Channels(shape[D - 1]);
     let count = (x.shape().num_elements() / channels.0) as f32;
     let mut statistics = [Vec::new(), Vec::new()];
@@ -101,12 +102,14 @@ impl Channels {
         mean: &[f32],
         terms: impl Fn(f32, f32) -> [f32; 2] + Sync,
     ) -> [Vec<f32>; 2] {
-        let (run, chunk) = (self.run(), chunk_of_rows(8 * self.run()));
+        let run = self.run();
+        let chunk = chunk_of_rows(8 * self.run());
         let parts = map_tasks(
             x.chunks(chunk).zip(other.chunks(chunk)),
             #[inline(always)]
             |_, (x, other)| {
-                let (mut first, mut second) = (vec![0.0; run], vec![0.0; run]);
+                let mut first = vec![0.0; run];
+                let mut second = vec![0.0; run];
                 for (x, other) in x.chunks(run).zip(other.chunks(run)) {
                     let sums = first.iter_mut().zip(&mut second);
                     for (((x, mean), other), sums) in x.iter().zip(mean).zip(other).zip(sums) {
@@ -130,9 +133,12 @@ impl Channels {
             |start, y| {
                 for (start, y) in (start..).step_by(run).zip(y.chunks_mut(run)) {
                     let length = y.len();
-                    let (x, other) = (&x[start..][..length], &other[start..][..length]);
-                    let (mean, a, b, c) =
-                        (&mean[..length], &a[..length], &b[..length], &c[..length]);
+                    let x = &x[start..][..length];
+                    let other = &other[start..][..length];
+                    let mean = &mean[..length];
+                    let a = &a[..length];
+                    let b = &b[..length];
+                    let c = &c[..length];
                     for at in 0..length {
                         y[at] = (x[at] - mean[at]).mul_add(a[at], other[at].mul_add(b[at], c[at]));
                     }

@@ -211,7 +211,8 @@ impl<'a> Reader<'a> {
 /// Writes the pairs of each row to one of `packed`.
 #[inline(always)]
 fn pack_rows<'a>(block: Matrix<'_, bf16>, packed: impl Iterator<Item = &'a mut [f32]>) {
-    let (reader, mut buffer) = (Reader::new(block.columns), [bf16::ZERO; BLOCK_DEPTH]);
+    let reader = Reader::new(block.columns);
+    let mut buffer = [bf16::ZERO; BLOCK_DEPTH];
     for (row, packed) in block.rows.iter().zip(packed) {
         let values = reader.read(&block.values[*row..], &mut buffer);
         pair_up(values, packed.iter_mut());
@@ -222,7 +223,8 @@ fn pack_rows<'a>(block: Matrix<'_, bf16>, packed: impl Iterator<Item = &'a mut [
 #[inline(always)]
 fn pack_columns<'a>(block: Matrix<'_, bf16>, packed: impl Iterator<Item = &'a mut [f32]>) {
     let zeros = [bf16::ZERO; GROUP_ROWS];
-    let (mut one, mut other) = (zeros, zeros);
+    let mut one = zeros;
+    let mut other = zeros;
     for (rows, packed) in block.rows.chunks(GROUP_ROWS).zip(packed) {
         let reader = Reader::new(rows);
         for (columns, packed) in block.columns.chunks(2).zip(packed.chunks_mut(GROUP_ROWS)) {

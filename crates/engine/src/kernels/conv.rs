@@ -39,7 +39,8 @@ pub(crate) fn padded_conv2d(
     bias: Tensor<1>,
     stride: usize,
 ) -> Tensor<4> {
-    let ([images, _, height, width], [kernel, _, inputs, outputs]) = (x.dims(), weight.dims());
+    let [images, _, height, width] = x.dims();
+    let [kernel, _, inputs, outputs] = weight.dims();
     let axes = [height, width].map(|size| Axis {
         size,
         padding: [kernel / 2; 2],
@@ -84,10 +85,8 @@ fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor<1>) -> Ten
 /// - `tensors`: the images, the weights and the bias. The images and the result have the channels last.
 fn on_cpu<T: Number>(conv: Conv, tensors: [DispatchTensor; 3]) -> Tensor<4> {
     let [height, width] = conv.axes.map(|axis| axis.outputs());
-    let (shape, format) = (
-        [conv.images, height, width, conv.outputs],
-        tensors[0].dtype(),
-    );
+    let shape = [conv.images, height, width, conv.outputs];
+    let format = tensors[0].dtype();
     on_tensors(tensors, shape, format, |[x, weight, bias]| {
         let [x, weight] = [x, weight].map(Values::<T>::of);
         let bias = Values::<f32>::of(bias);
@@ -212,8 +211,8 @@ impl Conv {
         let mut dx = Vec::new();
         for top in 0..down.stride.min(down.size) {
             for left in 0..across.stride.min(across.size) {
-                let ((weight_rows, ys), (weight_columns, xs)) =
-                    (down.weights_for(top), across.weights_for(left));
+                let (weight_rows, ys) = down.weights_for(top);
+                let (weight_columns, xs) = across.weights_for(left);
                 if ys.is_empty() || xs.is_empty() {
                     continue;
                 }
@@ -286,7 +285,8 @@ impl<T: Pod + Send + Sync> Padded<T> {
         let [(height, [top, _]), (width, [left, _])] = axes;
         let sides = axes.map(|(size, [before, after])| before + size + after);
         let images = values.len() / (height * width * channels);
-        let (line, padded_line) = (width * channels, sides[1] * channels);
+        let line = width * channels;
+        let padded_line = sides[1] * channels;
         let image = sides[0] * padded_line;
         let values = generate(
             images * image,

@@ -17,7 +17,8 @@ pub(crate) fn byte_embedding(layer: &Embedding, tokens: Tensor<2, Int>) -> Tenso
         }
     }
     let table = layer.weight.val();
-    let ([rows, positions], [entries, width]) = (tokens.dims(), table.dims());
+    let [rows, positions] = tokens.dims();
+    let [entries, width] = table.dims();
     if !has_kernels(&table) || rows * positions == 0 {
         return layer.forward(tokens);
     }

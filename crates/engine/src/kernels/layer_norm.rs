@@ -37,7 +37,8 @@ pub fn group_norm<const D: usize>(layer: &GroupNorm, x: Tensor<D>) -> Tensor<D> 
     let (Some(gamma), Some(beta), true) = (&layer.gamma, &layer.beta, fits) else {
         return layer_in_f32(layer, x, GroupNorm::forward);
     };
-    let (width, parameters) = (shape[1..].iter().product(), [gamma, beta].map(Param::val));
+    let width = shape[1..].iter().product();
+    let parameters = [gamma, beta].map(Param::val);
     channels_first(normalize(
         channels_last(x),
         width,
@@ -65,7 +66,8 @@ fn normalize<const D: usize>(
     if gpu::fits(&x) {
         return gpu::norm::normalize(x, Over::Runs(width), parameters, epsilon).0;
     }
-    let (shape, [channels]) = (x.dims(), parameters[0].dims());
+    let shape = x.dims();
+    let [channels] = parameters[0].dims();
     let [gamma, beta] = parameters.map(Tensor::into_dispatch);
     operation(
         [x.into_dispatch(), gamma, beta],
@@ -121,7 +123,8 @@ fn backward(x: &[f32], dy: &[f32], gamma: &[f32], epsilon: f32) -> (Vec<f32>, Ve
         chunk,
         #[inline(always)]
         |start, dx: &mut [f32]| {
-            let (x, dy) = (&x[start..], &dy[start..]);
+            let x = &x[start..];
+            let dy = &dy[start..];
             let [mut centered, mut dgamma, mut dbeta] = [(); 3].map(|()| vec![0.0; width]);
             for (dx, (x, dy)) in dx
                 .chunks_mut(width)

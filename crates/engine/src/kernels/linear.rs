@@ -23,7 +23,8 @@ pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
     } else {
         x
     };
-    let ([inputs, outputs], mut shape) = (weight.dims(), x.dims());
+    let [inputs, outputs] = weight.dims();
+    let mut shape = x.dims();
     #[cfg(feature = "gpu")]
     if gpu::fits(&x) && shape[D - 1] == inputs && x.dtype() == weight.dtype() {
         let bias = bias_or_zeros(layer.bias.as_ref(), outputs, x.device()).cast(x.dtype());
@@ -48,7 +49,8 @@ fn dense<T: Number, const D: usize>(
     inputs: usize,
     shape: [usize; D],
 ) -> Tensor<D> {
-    let (outputs, format) = (shape[D - 1], tensors[0].dtype());
+    let outputs = shape[D - 1];
+    let format = tensors[0].dtype();
     on_tensors(tensors, shape, format, |[x, weight, bias]| {
         let [x, weight] = [x, weight].map(Values::<T>::of);
         let bias = Values::<f32>::of(bias);

@@ -150,7 +150,8 @@ fn rectangle(shape: [usize; 2], threads: usize) -> [usize; 2] {
             * (rows * columns + PACKING_COST * (rows + columns))
     };
     let mut cuts = [0, 1].map(|axis| shape[axis].div_ceil(RECTANGLE_MAX[axis]));
-    let (mut best, mut last) = (sides(cuts), sides(cuts));
+    let mut best = sides(cuts);
+    let mut last = sides(cuts);
     let count_max = count(best) + 2 * (threads - 1);
     while last != tile && count(last) < count_max {
         let cuts_columns = last[1] > last[0].max(TILE_COLUMNS);

@@ -49,7 +49,8 @@ impl<T: Element + Pod> Values<T> {
     /// A row-major copy of images or of a convolution's weights whose dimensions were permuted; `None` for other tensors. burn would copy
     /// them on one thread, and compute the position of each value.
     fn copy_images(tensor: &FlexTensor) -> Option<FlexTensor> {
-        let (layout, values) = (tensor.layout(), tensor.storage::<T>());
+        let layout = tensor.layout();
+        let values = tensor.storage::<T>();
         let shape: [usize; 4] = layout.shape()[..].try_into().ok()?;
         let strides = layout
             .strides()

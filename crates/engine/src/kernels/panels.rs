@@ -87,7 +87,8 @@ pub(super) fn with_panels(block: Dense<'_>, work: impl FnOnce(&[Line])) {
         /// The same memory each time is still in the cache, and need not be cleared.
         static MEMORY: Cell<Vec<Line>> = const { Cell::new(Vec::new()) };
     }
-    let (mut memory, length) = (MEMORY.take(), block.depth * block.width.div_ceil(LANES));
+    let mut memory = MEMORY.take();
+    let length = block.depth * block.width.div_ceil(LANES);
     memory.resize(length.max(memory.len()), Line::default());
     pack(block, &mut memory[..length]);
     work(&memory[..length]);

@@ -94,13 +94,15 @@ impl Pool {
             #[inline(always)]
             |start, y: &mut [f32]| {
                 let images = x.chunks(self.image).skip(start / self.pooled());
-                let (mut winners, mut at) = (vec![0; y.len()], 0);
+                let mut winners = vec![0; y.len()];
+                let mut at = 0;
                 for image in images.take(y.len() / self.pooled()) {
                     for window in self.offsets.chunks_exact(self.window) {
                         let mut channel = 0;
                         while channel < self.channels {
                             let x = &image[channel..];
-                            let (y, winners) = (&mut y[at..], &mut winners[at..]);
+                            let y = &mut y[at..];
+                            let winners = &mut winners[at..];
                             let done = match self.channels - channel {
                                 LANES.. => maxima::<LANES>(window, x, y, winners),
                                 8.. => maxima::<8>(window, x, y, winners),
@@ -150,7 +152,8 @@ fn maxima<const N: usize>(
     y: &mut [f32],
     winners: &mut [u32],
 ) -> usize {
-    let (mut best, mut winner) = ([f32::NEG_INFINITY; N], [0; N]);
+    let mut best = [f32::NEG_INFINITY; N];
+    let mut winner = [0; N];
     for (index, offset) in (0..).zip(window) {
         let x = &x[*offset..][..N];
         for lane in 0..N {

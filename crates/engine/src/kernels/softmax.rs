@@ -27,7 +27,8 @@ pub fn log_softmax<const D: usize>(x: Tensor<D>) -> Tensor<D> {
         return in_f32(x, |x| activation::log_softmax(x, D - 1));
     }
     let shape = x.dims();
-    let (width, chunk) = (shape[D - 1], chunk_of_rows(shape[D - 1]));
+    let width = shape[D - 1];
+    let chunk = chunk_of_rows(shape[D - 1]);
     operation([x.into_dispatch()], shape, |[x]| {
         // For each row, the maximum and the logarithm of the sum of the exponentials.
         let (y, shifts) = generate_with(

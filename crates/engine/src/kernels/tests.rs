@@ -71,7 +71,8 @@ fn check<const D: usize>(
 ) {
     assert!(has_kernels(&x), "this processor has no kernels");
     assert_eq!(ours(x.clone()).dims(), burns(x.clone()).dims());
-    let (found, expected) = (passes(layer, &x, ours), passes(layer, &x, burns));
+    let found = passes(layer, &x, ours);
+    let expected = passes(layer, &x, burns);
     for (result, (found, expected)) in found.iter().zip(&expected).enumerate() {
         let scale = expected.iter().fold(1.0_f32, |scale, x| scale.max(x.abs()));
         for (at, (found, expected)) in found.iter().zip(expected).enumerate() {
@@ -191,7 +192,8 @@ fn check_batch_norm<const D: usize>(x: Tensor<D>) {
     let ours = |x| batch_norm_train(x, layer[0].val(), layer[1].val(), 1e-5);
     let burns = |x| module::batch_norm_train(x, layer[0].val(), layer[1].val(), 1e-5);
     check(&layer, x.clone(), |x| ours(x).0, |x| burns(x).output);
-    let ((_, found), expected) = (ours(x.clone()), burns(x));
+    let (_, found) = ours(x.clone());
+    let expected = burns(x);
     for (found, expected) in found.into_iter().zip([expected.mean, expected.variance]) {
         assert!(!found.device().is_autodiff());
         let difference = (found - expected.inner()).abs().max();
@@ -255,7 +257,9 @@ fn dropout_drops_its_share_in_both_passes_and_only_in_training() {
     let layer = DropoutConfig::new(0.25).init();
     let x = Tensor::<2>::ones([400, 250], &device());
     let results = passes(&no_layer(), &x, |x| dropout(&layer, x));
-    let (y, dx, dy) = (&results[0], &results[1], values(numbers([400, 250], 1)));
+    let y = &results[0];
+    let dx = &results[1];
+    let dy = values(numbers([400, 250], 1));
     assert!(y.iter().all(|y| [0.0, 4.0 / 3.0].contains(y)));
     assert!((0..y.len()).all(|at| dx[at] == dy[at] * y[at]));
     // Neither neighbours nor two calls are correlated. The standard error is 0.0014 at most.
@@ -289,7 +293,8 @@ fn attention_drops_the_same_weights_in_both_passes() {
     };
     device().seed(1);
     let layer = config.with_initializer(large).init(&device());
-    let (x, direction) = (numbers([2, 20, 8], 0), numbers([2, 20, 8], 4));
+    let x = numbers([2, 20, 8], 0);
+    let direction = numbers([2, 20, 8], 4);
     let attend = |x| self_attention(&layer, x, Mask::Causal);
     assert_ne!(values(attend(x.clone())), values(attend(x.clone())));
     let seeded = |x| {
@@ -345,7 +350,8 @@ fn check_bits<const D: usize>(
 
 #[test]
 fn sums_relu_casts_and_embeddings_have_the_bits_of_burn() {
-    let (none, x) = (None::<Param<Tensor<1>>>, numbers([3, 701, 70], 0));
+    let none = None::<Param<Tensor<1>>>;
+    let x = numbers([3, 701, 70], 0);
     check_bits(
         &none,
         x.clone(),

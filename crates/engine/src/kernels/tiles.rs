@@ -127,7 +127,8 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
         } = left;
         let runs = columns.chunks(LANES).map(|columns| is_run(columns, LANES));
         let runs: Vec<bool> = runs.collect();
-        let (mut pieces, mut next) = (vec![[Line::default(); R]; runs.len()], Vec::new());
+        let mut pieces = vec![[Line::default(); R]; runs.len()];
+        let mut next = Vec::new();
         let prefetches = right.len() >= PREFETCH_PANELS_MIN * columns.len();
         for (tile, (own_rows, output)) in rows.chunks(R).zip(output.chunks_mut(R)).enumerate() {
             for ((piece, columns), is_run) in
@@ -170,7 +171,8 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
         } = left;
         let of_tile = columns.len().div_ceil(LANES);
         let tiles = rows.len().min(GROUP_ROWS).div_ceil(R);
-        let (mut pieces, mut next) = (vec![[Line::default(); R]; tiles * of_tile], Vec::new());
+        let mut pieces = vec![[Line::default(); R]; tiles * of_tile];
+        let mut next = Vec::new();
         let groups = rows.chunks(GROUP_ROWS).zip(output.chunks_mut(GROUP_ROWS));
         for (group, (own_rows, output)) in groups.enumerate() {
             for (rows, pieces) in own_rows.chunks(R).zip(pieces.chunks_mut(of_tile)) {
@@ -258,7 +260,8 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
             self.simd,
             #[inline(always)]
             move || {
-                let (terms, output) = (right.len() / W, &mut output[..H]);
+                let terms = right.len() / W;
+                let output = &mut output[..H];
                 // With one panel, both are the same.
                 let (one, one_rest) = right[..terms].as_chunks::<LANES>();
                 let (other, other_rest) = right[right.len() - terms..].as_chunks::<LANES>();
@@ -298,7 +301,8 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
     ) {
         let left: &[f32] = bytemuck::cast_slice(piece);
         for term in 0..one.len().min(other.len()) {
-            let (one, other) = (&one[term], &other[term]);
+            let one = &one[term];
+            let other = &other[term];
             let right = [one.vectors::<S, V>(), other.vectors::<S, V>()];
             prefetch(slice::from_ref(one), PREFETCH_TERMS, Cache::First);
             if W > 1 {

@@ -114,7 +114,8 @@ pub(super) fn generate_rectangles<V: Pod + Send + Sync>(
     sides: [usize; 2],
     fill: &FillRectangle<'_, V>,
 ) -> Vec<V> {
-    let (width, length) = (first.len(), rows * first.len());
+    let width = first.len();
+    let length = rows * first.len();
     let across = width.div_ceil(sides[1]);
     let mut values = Vec::with_capacity(length);
     // The memory of each rectangle: in one part if it has whole rows, otherwise in one part for each row.
@@ -133,9 +134,11 @@ pub(super) fn generate_rectangles<V: Pod + Send + Sync>(
         }
     }
     map_tasks(rectangles.into_iter(), |index, parts| {
-        let (top, left) = (index / across * sides[0], index % across * sides[1]);
+        let top = index / across * sides[0];
+        let left = index % across * sides[1];
         let columns = left..width.min(left + sides[1]);
-        let (first, mut output) = (&first[columns.clone()], Vec::with_capacity(sides[0]));
+        let first = &first[columns.clone()];
+        let mut output = Vec::with_capacity(sides[0]);
         for row in parts
             .into_iter()
             .flat_map(|part| part.chunks_mut(first.len()))
@@ -157,7 +160,8 @@ fn fold(
     step: impl Fn(f32, f32, f32) -> f32,
     merge: impl Fn(f32, f32) -> f32,
 ) -> f32 {
-    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<LANES>(), b[..a.len()].as_chunks::<LANES>());
+    let (b, b_rest) = b[..a.len()].as_chunks::<LANES>();
+    let (a, a_rest) = a.as_chunks::<LANES>();
     let mut lanes = [start; LANES];
     for (a, b) in a.iter().zip(b) {
         lanes = std::array::from_fn(|lane| step(lanes[lane], a[lane], b[lane]));

@@ -176,7 +176,8 @@ impl LossFunction {
         target: Target,
         batch_target: &BatchTarget,
     ) -> Tensor<2> {
-        let (device, [_, classes]) = (output.device(), output.dims());
+        let device = output.device();
+        let [_, classes] = output.dims();
         let ids = match target {
             Target::Values(values) => return (output - values).mul_scalar(2.0),
             Target::Ids(ids) => ids,
@@ -189,7 +190,8 @@ impl LossFunction {
             } => (*smoothing, weights.as_ref()),
             _ => (0.0, None),
         };
-        let (own, share) = (1.0 - smoothing, smoothing / classes as f64);
+        let own = 1.0 - smoothing;
+        let share = smoothing / classes as f64;
         let by_class = match (weights, batch_target) {
             (Some(weights), BatchTarget::Classes(ids)) => {
                 let shared = share as f32 * weights.iter().sum::<f32>();
@@ -345,10 +347,13 @@ mod tests {
 
     #[test]
     fn cross_entropy_is_a_weighted_sum() {
-        let (a, b, half) = (-0.75f64.ln(), -0.25f64.ln(), -0.5f64.ln());
+        let a = -0.75f64.ln();
+        let b = -0.25f64.ln();
+        let half = -0.5f64.ln();
         check(&classes(0.0, ClassWeights::None), 2.0, a + half);
         // Balanced: 40 / (2 * 30) and 40 / (2 * 10).
-        let (first, second) = (2.0 / 3.0, 2.0);
+        let first = 2.0 / 3.0;
+        let second = 2.0;
         let balanced = classes(0.0, ClassWeights::Balanced);
         check(&balanced, first + second, first * a + second * half);
         let given = BTreeMap::from([("b".to_owned(), 3.0)]);

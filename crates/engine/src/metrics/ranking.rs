@@ -179,7 +179,8 @@ mod tests {
             state = (state * 1_103_515_245 + 12_345) % (1 << 31);
             state / 65_536
         };
-        let (mut logits, mut labels) = (Vec::new(), Vec::new());
+        let mut logits = Vec::new();
+        let mut labels = Vec::new();
         for _ in 0..rows {
             let label = next() as usize % classes;
             for class in 0..classes {

@@ -195,7 +195,8 @@ pub(crate) fn argmax(values: &[f32]) -> usize {
 /// Adds the predictions of a regression to its tally.
 fn count_values(tally: &mut [f64], outputs: &[f32], targets: &[f32], weights: &[f32]) {
     for (row, (output, target)) in outputs.iter().zip(targets).enumerate() {
-        let (output, target) = (f64::from(*output), f64::from(*target));
+        let output = f64::from(*output);
+        let target = f64::from(*target);
         let error = output - target;
         let parts = [error * error, error.abs(), 1.0, target, target * target];
         let weight = weight_of(weights, row);

@@ -180,7 +180,8 @@ impl ModuleMapper for TakeParameters {
         };
         let (id, tensor, mapper) = param.consume();
         let tensor = tensor.inner();
-        let (device, shape) = (tensor.device(), tensor.shape());
+        let device = tensor.device();
+        let shape = tensor.shape();
         let block = match read_floats(tensor) {
             Ok(values) => Block::new(values),
             Err(error) => {
@@ -234,7 +235,8 @@ pub(crate) fn update_together<M: Module>(
     let module = module.map(&mut release);
     let mut end = 0;
     let parameters = weights.iter_mut().map(|block| {
-        let (start, values) = (end, block.values_mut());
+        let start = end;
+        let values = block.values_mut();
         end += values.len();
         (start..end, values)
     });

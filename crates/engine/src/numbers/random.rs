@@ -20,7 +20,8 @@ impl Random {
         if wanted >= count {
             return ((0..count).collect(), Vec::new());
         }
-        let (mut drawn, mut others) = (Vec::with_capacity(wanted), Vec::new());
+        let mut drawn = Vec::with_capacity(wanted);
+        let mut others = Vec::new();
         for number in 0..count {
             match self.below(count - number) < wanted - drawn.len() {
                 true => drawn.push(number),

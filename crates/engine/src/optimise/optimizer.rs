@@ -114,8 +114,10 @@ impl Optimizer {
         scale: f32,
     ) {
         self.steps_taken += 1;
-        let (mut first, mut second) = (self.first.iter_mut(), self.second.iter_mut());
-        let (mut chunks, mut count) = (Vec::new(), 0);
+        let mut first = self.first.iter_mut();
+        let mut second = self.second.iter_mut();
+        let mut chunks = Vec::new();
+        let mut count = 0;
         for (values, gradient, lr) in parameters {
             debug_assert!(values.len() == gradient.len());
             count += values.len();
@@ -304,7 +306,8 @@ impl Rule {
                 factor,
                 eps,
             } => {
-                let (f1, f2) = (1.0 - b1, 1.0 - b2);
+                let f1 = 1.0 - b1;
+                let f2 = 1.0 - b2;
                 for ((((p, new_p), g), (m, new_m)), (v, new_v)) in p.zip(g).zip(first).zip(second) {
                     let g = decayed(*g * scale, p, decay);
                     let m = m * b1 + g * f1;
@@ -321,7 +324,8 @@ impl Rule {
                 corrections: [c1, c2],
                 eps,
             } => {
-                let (f1, f2) = (1.0 - b1, 1.0 - b2);
+                let f1 = 1.0 - b1;
+                let f2 = 1.0 - b2;
                 for ((((p, new_p), g), (m, new_m)), (v, new_v)) in p.zip(g).zip(first).zip(second) {
                     let g = *g * scale;
                     let m = m * b1 + g * f1;
@@ -373,7 +377,8 @@ mod tests {
     fn burn_optimizer(spec: &OptimizerSpec) -> ModuleOptimizer {
         let l2 =
             (spec.weight_decay != 0.0).then(|| WeightDecayConfig::new(spec.weight_decay as f32));
-        let (b1, b2) = (spec.betas[0] as f32, spec.betas[1] as f32);
+        let b1 = spec.betas[0] as f32;
+        let b2 = spec.betas[1] as f32;
         match spec.kind {
             OptimizerKind::Sgd => {
                 let momentum = MomentumConfig::new()

@@ -50,8 +50,9 @@ impl Predictor {
         spec.train.precision = Precision::F32;
         spec.train.strategy = None;
         let has_prepared_features = spec.model.is_head();
-        let (mut body, mut trained_input, mut weights) =
-            (None, input.clone(), Cow::Borrowed(weights));
+        let mut body = None;
+        let mut trained_input = input.clone();
+        let mut weights = Cow::Borrowed(weights);
         if let ModelSpec::Pretrained(model) = &mut spec.model
             && let Some(network) = &model.network
         {

@@ -121,7 +121,8 @@ pub(super) struct Norm {
 
 impl Layer {
     pub fn all(sizes: &Encoder, device: &Device) -> Vec<Layer> {
-        let (width, inner) = (sizes.width as usize, sizes.inner_width as usize);
+        let width = sizes.width as usize;
+        let inner = sizes.inner_width as usize;
         let attention = MultiHeadAttentionConfig::new(width, sizes.heads as usize);
         let attention = attention.with_dropout(sizes.attention_dropout);
         let scale =

@@ -45,7 +45,8 @@ fn axes(name: &str, dimensions: usize) -> Vec<usize> {
 
 /// The inverse of [`axes`].
 fn published_axes(name: &str, dimensions: usize) -> Vec<usize> {
-    let (axes, mut inverse) = (axes(name, dimensions), Vec::from_iter(0..dimensions));
+    let axes = axes(name, dimensions);
+    let mut inverse = Vec::from_iter(0..dimensions);
     inverse.sort_by_key(|axis| axes[*axis]);
     inverse
 }
@@ -69,7 +70,8 @@ fn permuted(tensor: &TensorView<'_>, axes: &[usize]) -> Vec<u8> {
     if axes.is_sorted() {
         return bytes.into_owned();
     }
-    let (shape, values) = (tensor.shape(), bytes.as_chunks::<4>().0);
+    let shape = tensor.shape();
+    let values = bytes.as_chunks::<4>().0;
     // The size of each new dimension, and the distance between its values.
     let [a, b, c, d] = std::array::from_fn(|at| {
         let axis = (at + axes.len()).checked_sub(4).map(|at| axes[at]);
@@ -104,10 +106,8 @@ impl<'a> PublishedFile<'a> {
 
     /// - `shape`: the one that the tensor has here.
     fn find(&self, name: &str, shape: &[usize]) -> Result<&(String, TensorView<'a>), SavedError> {
-        let (part, expected) = (
-            PART,
-            permuted_shape(shape, &published_axes(name, shape.len())),
-        );
+        let part = PART;
+        let expected = permuted_shape(shape, &published_axes(name, shape.len()));
         let name = name.to_owned();
         let Some(found @ (_, tensor)) = self.0.get(&name) else {
             return Err(SavedError::Missing { part, name });
@@ -161,7 +161,8 @@ fn tensors_of<B: Body>(body: &B) -> Vec<(String, String, Vec<usize>)> {
     let mut shapes = Shapes::default();
     body.visit(&mut shapes);
     let named = |(path, shape): (String, _)| {
-        let (name, shape) = (body.published_name(&path), body.unflattened(&path, shape));
+        let name = body.published_name(&path);
+        let shape = body.unflattened(&path, shape);
         (path, name, shape)
     };
     shapes.found.into_iter().map(named).collect()
@@ -191,7 +192,8 @@ pub fn export(
     trained: &[u8],
     tokenizer: Option<&str>,
 ) -> Result<Vec<u8>, SavedError> {
-    let (file, trained) = (PublishedFile::open(published)?, open("weights", trained)?);
+    let file = PublishedFile::open(published)?;
+    let trained = open("weights", trained)?;
     let unchanged = file.0.values().map(|(name, tensor)| {
         (
             name.as_str(),
@@ -239,7 +241,8 @@ pub fn export(
 /// # Errors
 /// The file has no head.
 pub(crate) fn head_of(architecture: &Architecture, exported: &[u8]) -> Result<Vec<u8>, SavedError> {
-    let (file, mut tensors) = (open(PART, exported)?, BTreeMap::new());
+    let file = open(PART, exported)?;
+    let mut tensors = BTreeMap::new();
     for ((path, name), dimensions) in HEAD.into_iter().zip(head_names(architecture)).zip([2, 1]) {
         let is_valid = |tensor: &TensorView<'_>| {
             tensor.dtype() == Dtype::F32 && tensor.shape().len() == dimensions

@@ -148,7 +148,8 @@ impl Body for TextEncoder {
         };
         let mut texts: Vec<(usize, &[i32])> = tokens.chunks_exact(context).enumerate().collect();
         texts.sort_by_key(|(_, text)| std::cmp::Reverse(length(text)));
-        let (mut rest, mut features) = (&texts[..], vec![Vec::new(); texts.len()]);
+        let mut rest = &texts[..];
+        let mut features = vec![Vec::new(); texts.len()];
         while let Some((_, longest)) = rest.first() {
             let rows = (scale * TOKENS_AT_ONCE)
                 .div_ceil(length(longest).max(1))

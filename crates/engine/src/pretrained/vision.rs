@@ -49,11 +49,13 @@ impl ImageEncoder {
 
     /// The position embeddings for an image with this many patches down and across.
     fn positions_for(&self, [down, across]: [usize; 2]) -> Tensor<3> {
-        let (all, grid) = (self.positions.val(), self.grid);
+        let all = self.positions.val();
+        let grid = self.grid;
         if [down, across] == [grid; 2] {
             return all;
         }
-        let ([_, _, width], device) = (all.dims(), all.device());
+        let [_, _, width] = all.dims();
+        let device = all.device();
         // Resizes the first dimension, and swaps it with the second one.
         let resize = |x: Tensor<3>, side: usize| {
             let [_, other, _] = x.dims();
@@ -95,7 +97,8 @@ impl Net for ImageEncoder {
     type Input = Images;
 
     fn forward(&self, Images(images): Images, _pass: &mut Pass) -> Tensor<2> {
-        let ([rows, colours, height, width], patch) = (images.dims(), self.patch);
+        let [rows, colours, height, width] = images.dims();
+        let patch = self.patch;
         // Pixels beyond the last whole patch are not read.
         let [down, across] = [height / patch, width / patch];
         let patches = (images

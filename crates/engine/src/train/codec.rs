@@ -154,7 +154,8 @@ fn write_optimizer(state: SharedState, layout: &Layout, sink: &mut dyn Sink) -> 
     }];
     for (name, state) in state.states {
         for (entry, blocks) in layout.parameters.iter().zip(state) {
-            let (name, shape) = (state_tensor(entry, name), entry.shape.clone());
+            let name = state_tensor(entry, name);
+            let shape = entry.shape.clone();
             tensors.push(EncodedTensor::from_blocks(name, shape, blocks));
         }
     }

@@ -120,7 +120,8 @@ impl<N: Net> CpuTrainer<N> {
         let Some(gradients) = self.last_pass.take() else {
             return Ok(());
         };
-        let (net, layout) = (self.model_step.net()?, &self.model_step.info.layout);
+        let net = self.model_step.net()?;
+        let layout = &self.model_step.info.layout;
         module::add_gradients(net, gradients, layout, &mut self.accumulated.sum)
     }
 
@@ -242,7 +243,8 @@ impl<N: Net> GradientTrainer for CpuTrainer<N> {
     ) -> Result<(), TrainError> {
         let rows = batch.rows;
         self.add_last_pass()?;
-        let (model_step, accumulated) = (&mut self.model_step, &mut self.accumulated);
+        let model_step = &mut self.model_step;
+        let accumulated = &mut self.accumulated;
         let pass = model_step.backward(step, shard, batch, want_loss, accumulated)?;
         self.last_pass = Some(pass.gradients);
         self.add_statistics(pass.statistics, rows)

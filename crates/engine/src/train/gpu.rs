@@ -190,10 +190,8 @@ impl<N: Net> GradientTrainer for GpuTrainer<N> {
         }
         let sums = self.on_device(reduced);
         end_fusion(&self.device);
-        let (spec, mean) = (
-            &self.model_step.spec.optimizer,
-            (1.0 / reduced.weight) as f32,
-        );
+        let spec = &self.model_step.spec.optimizer;
+        let mean = (1.0 / reduced.weight) as f32;
         let norm = (report || spec.clip_norm.is_some()).then(|| {
             let rows = sums.gradient.clone().reshape([-1, flat::ROW as i32]);
             let rows = rows.mul_scalar(mean);
@@ -279,10 +277,8 @@ impl<N: Net> Trainer for GpuTrainer<N> {
     }
 
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError> {
-        let (layout, optimizer) = (
-            &self.model_step.info.layout,
-            self.model_step.new_optimizer(),
-        );
+        let layout = &self.model_step.info.layout;
+        let optimizer = self.model_step.new_optimizer();
         let tensors = codec::decode_weights(&saved.weights, layout)?;
         let optimizer = codec::decode_optimizer(&saved.optimizer, layout, optimizer)?;
         let weights = values_of(&tensors, &layout.parameters);

@@ -108,7 +108,8 @@ pub fn all_reduce_int8(
     changes: Vec<(u32, Sums)>,
     rounds_sum: bool,
 ) -> Result<Option<ShardGradient>, GroupError> {
-    let (members, rank) = (group.size(), group.rank());
+    let members = group.size();
+    let rank = group.rank();
     let units = parameters.div_ceil(SLICE_UNIT);
     let start = |member: usize| parameters.min(units * member / members * SLICE_UNIT);
     // The statistics follow the parameters, so they belong to the last member.

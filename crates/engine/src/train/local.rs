@@ -132,7 +132,8 @@ impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
         let values = self.trainer.flat_values()?;
         let (parameters, buffers) = values.split_at(self.parameters());
         let mut part = std::mem::take(&mut self.counts);
-        let (weight, samples) = (part.weight as f32, part.samples as f32);
+        let weight = part.weight as f32;
+        let samples = part.samples as f32;
         let changes = self.start.iter().zip(parameters);
         part.sum = changes
             .map(|(start, value)| (start - value) * weight)
@@ -165,10 +166,8 @@ impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
             return Err(TrainError::NonFinite { step, what });
         }
         let scale = 1.0 / reduced.weight as f32;
-        let (lr, momentum) = (
-            self.config.outer_lr as f32,
-            self.config.outer_momentum as f32,
-        );
+        let lr = self.config.outer_lr as f32;
+        let momentum = self.config.outer_momentum as f32;
         let (parameters, buffers) = self.start.split_at_mut(reduced.sum.len());
         let velocity: &mut Vec<f32> = Arc::make_mut(&mut self.velocity);
         for ((value, velocity), sum) in parameters.iter_mut().zip(velocity).zip(&*changes) {

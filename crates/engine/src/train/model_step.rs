@@ -247,14 +247,16 @@ impl<N: Net> ModelStep<N> {
         let mut pass = Pass::default();
         let output = self.forward(net, input, &mut pass)?;
         let function = &self.info.loss_function;
-        let (inner_output, inner_target) = (output.clone().inner(), target.clone().inner());
+        let inner_output = output.clone().inner();
+        let inner_target = target.clone().inner();
         let for_custom_loss = with_weighted_gradient(output.clone(), weights);
         let loss = net.custom_loss(&for_custom_loss, &target).or_else(|| {
             let loss = || function.loss(output.clone(), target, batch_target, weights);
             device::is_cpu(&self.device).then(loss)
         });
         if let Some(counts) = counts {
-            let (output, target) = (inner_output.clone(), inner_target.clone());
+            let output = inner_output.clone();
+            let target = inner_target.clone();
             let value = match &loss {
                 Some(loss) => loss.clone().inner(),
                 None => function.loss(output.clone(), target.clone(), batch_target, weights),
@@ -327,7 +329,8 @@ impl<N: Net> ModelStep<N> {
     #[cfg(feature = "torch")]
     pub fn check(&self, batch: &Batch) -> Result<(), TrainError> {
         use crate::numbers::shapes::{check_ids, check_length, width};
-        let (rows, width) = (batch.rows, width(&self.input));
+        let rows = batch.rows;
+        let width = width(&self.input);
         let fits = match &batch.input {
             BatchInput::Values(values) => check_length("input", values.len(), rows, width),
             BatchInput::Tokens(tokens) => {
@@ -409,7 +412,8 @@ impl<N: Net> ModelStep<N> {
     /// A custom model has another number of outputs than the data needs.
     fn forward(&self, net: &N, input: N::Input, pass: &mut Pass) -> Result<Tensor<2>, TrainError> {
         let output = cast(net.forward(input, pass), FloatDType::F32);
-        let ([_, found], needed) = (output.dims(), self.info.loss_function.outputs());
+        let [_, found] = output.dims();
+        let needed = self.info.loss_function.outputs();
         if found == needed {
             return Ok(output);
         }

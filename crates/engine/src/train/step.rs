@@ -24,7 +24,8 @@ pub fn train_step(
     report: bool,
 ) -> Result<StepReport, TrainError> {
     if virtual_shards == 1 {
-        let (mut tree, mut has_rows) = (Tree::<ShardGradient>::new(1)?, false);
+        let mut tree = Tree::<ShardGradient>::new(1)?;
+        let mut has_rows = false;
         accumulate_shards(trainer, step, shards, report, |trainer, shard, rows| {
             has_rows |= rows;
             // The tree only checks the number of the shard.

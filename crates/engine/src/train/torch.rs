@@ -58,14 +58,15 @@ impl<N: Net> GradientTrainer for TorchTrainer<N> {
         want_loss: bool,
     ) -> Result<(), TrainError> {
         self.update_net()?;
-        let (rows, batch_target) = (batch.rows, &batch.target);
+        let rows = batch.rows;
+        let batch_target = &batch.target;
         let model_step = self.inner.model_step();
         model_step.check(&batch)?;
         tch::manual_seed(model_step.step_seed(step, shard) as i64);
         let mut statistics = Vec::new();
         let output = self.net.forward(&batch.input, rows, Some(&mut statistics));
-        let (loss_function, mut counts) =
-            (&model_step.info.loss_function, ShardGradient::default());
+        let loss_function = &model_step.info.loss_function;
+        let mut counts = ShardGradient::default();
         let loss = loss(loss_function, &output, batch_target);
         if want_loss {
             counts.tally = model_step.info.empty_tally();
@@ -77,7 +78,8 @@ impl<N: Net> GradientTrainer for TorchTrainer<N> {
             counts.loss = loss.double_value(&[]);
         }
         loss.backward();
-        let (weight, marks) = (loss_function.weight(batch_target), batch.marks);
+        let weight = loss_function.weight(batch_target);
+        let marks = batch.marks;
         let accumulated = self.inner.accumulated();
         self.net.take_gradients(&mut accumulated.sum);
         accumulated.statistics.resize(self.net.buffer_count(), 0.0);
@@ -134,7 +136,8 @@ impl<N: Net> Trainer for TorchTrainer<N> {
         next: &mut dyn FnMut(&mut Batch) -> bool,
     ) -> Result<Vec<(MetricName, f64)>, TrainError> {
         self.update_net()?;
-        let (model_step, net) = (self.inner.model_step(), &self.net);
+        let model_step = self.inner.model_step();
+        let net = &self.net;
         model_step.evaluate_with(self.inner.steps_taken(), next, &mut |batch| {
             model_step.check(batch)?;
             let output = tch::no_grad(|| net.forward(&batch.input, batch.rows, None));

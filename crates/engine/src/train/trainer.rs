@@ -278,7 +278,8 @@ impl ShardGradient {
         if self.weight <= 0.0 || self.samples == 0 {
             return Err(TrainError::EmptyStep { step });
         }
-        let (left, right) = (model.layout.parameter_count(), self.sum.len());
+        let left = model.layout.parameter_count();
+        let right = self.sum.len();
         let fits = left == right && self.statistics.len() == model.statistics;
         if !fits && self.on_device.is_none() {
             return Err(ReduceError::Length { left, right }.into());

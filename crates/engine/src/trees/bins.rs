@@ -42,7 +42,8 @@ pub(super) fn of_numbers(values: &[f32]) -> Option<(Bins, Vec<u8>)> {
         return None;
     }
     let between = |start: usize| {
-        let (below, above) = (distinct[start - 1].0, distinct[start].0);
+        let below = distinct[start - 1].0;
+        let above = distinct[start].0;
         Some(below.midpoint(above))
             .filter(|middle| *middle > below)
             .unwrap_or(above)
@@ -94,7 +95,8 @@ fn starts(distinct: &[(f32, usize)], rows: usize) -> Vec<usize> {
     starts.retain(|start| (1..distinct.len()).contains(start));
     let other_rows: usize = counts().filter(|count| !is_frequent(*count)).sum();
     let other_bins = bins.saturating_sub(2 * frequent);
-    let (mut before, mut last_bin) = (0, 0);
+    let mut before = 0;
+    let mut last_bin = 0;
     for (index, count) in counts()
         .enumerate()
         .filter(|(_, count)| !is_frequent(*count))
@@ -130,7 +132,8 @@ mod tests {
 
     #[test]
     fn few_values_each_have_a_bin() {
-        let (low, high) = (f32::NEG_INFINITY, f32::INFINITY);
+        let low = f32::NEG_INFINITY;
+        let high = f32::INFINITY;
         let values = [f32::NAN, low, -1.0, -0.0, 0.0, 1.0, 1.0_f32.next_up(), high];
         assert_eq!(check(&values), [0, 1, 2, 3, 3, 4, 5, 6]);
         assert_eq!(check(&[f32::NAN, 7.0]), [0, 1]);

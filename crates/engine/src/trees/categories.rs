@@ -169,7 +169,8 @@ mod tests {
             let target = |row: usize| (row % 100) as f64 + if row == 7 { change } else { 0.0 };
             shops().codes(target).unwrap()
         };
-        let (before, after) = (codes(0.0), codes(20.0));
+        let before = codes(0.0);
+        let after = codes(20.0);
         assert!((after.0[7] - before.0[7] - 1.0).abs() < 0.02);
         assert!((after.1[7] - before.1[7]).abs() < 0.1);
     }

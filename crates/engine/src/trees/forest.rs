@@ -37,7 +37,8 @@ impl Forest {
     /// - `values`: shape `[rows, inputs]`.
     /// - `scores`: shape `[rows, outputs]`.
     pub fn add_trees(&self, first: usize, values: &[f32], scores: &mut [f32]) {
-        let (outputs, width) = (self.base.len(), self.inputs + self.codes.len());
+        let outputs = self.base.len();
+        let width = self.inputs + self.codes.len();
         let mut features = Vec::new();
         let chunks = values.chunks(CHUNK_ROWS * self.inputs);
         for (values, scores) in chunks.zip(scores.chunks_mut(CHUNK_ROWS * outputs)) {
@@ -64,9 +65,11 @@ impl Forest {
             words.for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
             bytes
         }
-        let (codes, trees) = (|| self.codes.iter(), || self.trees.iter());
+        let codes = || self.codes.iter();
+        let trees = || self.trees.iter();
         let nodes = || trees().flat_map(|tree| tree.nodes.iter());
-        let (real, whole) = (Dtype::F32, Dtype::U32);
+        let real = Dtype::F32;
+        let whole = Dtype::U32;
         let mut vectors = vec![
             ("base", real, bytes(self.base.iter().map(|x| x.to_bits()))),
             (
@@ -152,7 +155,8 @@ impl Forest {
                 .take("codes.is_one_hot", Dtype::BOOL, &[code_count])?
                 .to_vec();
         }
-        let (mut counts, mut categories) = (vec![0; node_count], Vec::new());
+        let mut counts = vec![0; node_count];
+        let mut categories = Vec::new();
         if file.length("nodes.category_count") > 0 {
             counts = file
                 .take("nodes.category_count", Dtype::U8, &[node_count])?
@@ -164,10 +168,8 @@ impl Forest {
             let words = file.take(name, Dtype::U32, &[count])?.as_chunks().0.iter();
             Ok(words.map(|bytes| u32::from_le_bytes(*bytes)).collect())
         };
-        let (features, left) = (
-            words("nodes.feature", node_count)?,
-            words("nodes.left", node_count)?,
-        );
+        let features = words("nodes.feature", node_count)?;
+        let left = words("nodes.left", node_count)?;
         let nodes: Vec<Node> = (0..node_count)
             .map(|i| Node {
                 feature: features[i],

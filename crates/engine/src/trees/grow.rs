@@ -93,7 +93,9 @@ fn exact(gradients: &[f32], hessians: &[f32]) -> (Vec<Sums>, f64) {
             .zip(hessians)
             .map(|(gradient, hessian)| (f64::from(*gradient), f64::from(*hessian)))
     };
-    let (mut sizes, mut weights, mut squares) = (0.0, 0.0, 0.0);
+    let mut sizes = 0.0;
+    let mut weights = 0.0;
+    let mut squares = 0.0;
     for (gradient, hessian) in rows() {
         sizes += gradient.abs();
         weights += hessian;
@@ -101,7 +103,8 @@ fn exact(gradients: &[f32], hessians: &[f32]) -> (Vec<Sums>, f64) {
     }
     // Adding a larger number drops the low bits. All results must have its exponent, so it is 1.5 times a power of two.
     let larger = |sum: f64| 6.0 * f64::from_bits(sum.to_bits() & f64::INFINITY.to_bits());
-    let (for_gradient, for_hessian) = (larger(sizes), larger(weights));
+    let for_gradient = larger(sizes);
+    let for_hessian = larger(weights);
     let hessian_min = for_hessian.next_up() - for_hessian;
     let round = |(gradient, hessian): (f64, f64)| Sums {
         gradient: (gradient + for_gradient) - for_gradient,
@@ -172,10 +175,8 @@ impl Grower<'_> {
                 .iter()
                 .for_each(|bin| goes_left[usize::from(*bin)] = true),
         }
-        let (tile, lane) = (
-            &self.table.tiles[split.column / LANES][..],
-            split.column % LANES,
-        );
+        let tile = &self.table.tiles[split.column / LANES][..];
+        let lane = split.column % LANES;
         let goes_left = |row: u32| goes_left[usize::from(tile[row as usize][lane])];
         let (left, right) = partition(node.rows, goes_left);
         let (other_left, other_right) = partition(node.other_rows, goes_left);
@@ -194,7 +195,8 @@ impl Grower<'_> {
 
     /// Lists the nodes level by level.
     fn finish(&self, root: Grown<'_>, output: usize) -> (Tree, Vec<f32>) {
-        let (mut nodes, mut categories) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut categories = Vec::new();
         let mut leaves = vec![0.0; self.table.rows];
         let mut waiting = VecDeque::from([root]);
         while let Some(grown) = waiting.pop_front() {
@@ -255,7 +257,8 @@ impl Grower<'_> {
 fn partition(rows: &mut [u32], goes_left: impl Fn(u32) -> bool) -> (&mut [u32], &mut [u32]) {
     // In a loop of their own, many rows are fetched at the same time.
     let sides: Vec<bool> = rows.iter().map(|row| goes_left(*row)).collect();
-    let (mut right, mut left_count) = (vec![0; rows.len()], 0);
+    let mut right = vec![0; rows.len()];
+    let mut left_count = 0;
     for (index, goes_left) in sides.into_iter().enumerate() {
         let row = rows[index];
         rows[left_count] = row;

@@ -65,14 +65,16 @@ pub(super) fn derivatives(
             },
             BatchTarget::Classes(labels),
         ) => {
-            let (own, share) = (1.0 - *smoothing as f32, *smoothing as f32 / *classes as f32);
+            let own = 1.0 - *smoothing as f32;
+            let share = *smoothing as f32 / *classes as f32;
             // If each class gets a tree, their steps add up. Friedman 2001, algorithm 6, <https://doi.org/10.1214/aos/1013203451>.
             let factor = match *classes {
                 ..=2 => 1.0,
                 classes => classes as f32 / (classes - 1) as f32,
             };
             let of_row = |(row, label): (&[f32], &i32)| {
-                let (p, label) = (row[output], *label as usize);
+                let p = row[output];
+                let label = *label as usize;
                 let weight = weights.as_ref().map_or(1.0, |weights| weights[label]);
                 let wanted = share + if label == output { own } else { 0.0 };
                 (

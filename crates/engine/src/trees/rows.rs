@@ -152,7 +152,8 @@ impl Rows {
             }
             (first, second)
         };
-        let (mut trees, mut squares) = (Vec::new(), 0.0);
+        let mut trees = Vec::new();
+        let mut squares = 0.0;
         match &all.bins {
             Binned::Own(table) => {
                 let of_output = |output: usize| {
@@ -228,7 +229,9 @@ fn read_all(
     width: usize,
     mut add: impl FnMut(&[f32]),
 ) -> Result<Batch, TrainError> {
-    let (mut target, mut count, mut marks) = (None, 0, 0);
+    let mut target = None;
+    let mut count = 0;
+    let mut marks = 0;
     let mut weights = Vec::new();
     for batch in batches {
         let rows = batch.rows;

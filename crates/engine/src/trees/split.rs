@@ -103,7 +103,8 @@ impl<'a> Search<'a> {
     }
 
     fn try_numbers(&mut self, column: usize, median_bin: usize, histogram: &[Sums]) {
-        let (missing, bins) = (histogram[0], &histogram[1..]);
+        let missing = histogram[0];
+        let bins = &histogram[1..];
         let has_missing = missing.hessian > 0.0;
         // The first scan leaves the missing values on the right, with at least one bin. The second one begins with them.
         for first in (usize::from(!has_missing)..2).rev() {
@@ -213,7 +214,9 @@ impl<'a> Search<'a> {
     ) -> Option<(usize, Sums)> {
         let l2 = self.rules.l2;
         let leaf_weight_min = self.rules.leaf_weight_min.max(weight_min);
-        let (mut left, mut best, mut to_beat) = (Sums::default(), None, self.score + penalty);
+        let mut left = Sums::default();
+        let mut best = None;
+        let mut to_beat = self.score + penalty;
         for (index, bin) in bins.enumerate() {
             left = left + bin;
             let right = self.all - left;
@@ -221,7 +224,8 @@ impl<'a> Search<'a> {
                 break;
             }
             // The score as a fraction, because a division in each bin would take most of the time.
-            let (left_weight, right_weight) = (left.hessian + l2, right.hessian + l2);
+            let left_weight = left.hessian + l2;
+            let right_weight = right.hessian + l2;
             let numerator = left.gradient * left.gradient * right_weight
                 + right.gradient * right.gradient * left_weight;
             let denominator = left_weight * right_weight;

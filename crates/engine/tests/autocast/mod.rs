@@ -39,7 +39,8 @@ pub fn check_gradients(device: DeviceSpec, precisions: &[Precision]) {
         serde_json::from_slice(&recorded).unwrap();
     let mut wrong = Vec::new();
     for case in cases() {
-        let (name, pytorch) = (case.name, &recorded[case.name]);
+        let name = case.name;
+        let pytorch = &recorded[case.name];
         let exact = gradients(
             &mut *case.build(DeviceSpec::Cpu, Precision::F32),
             &case.batch,
@@ -48,7 +49,8 @@ pub fn check_gradients(device: DeviceSpec, precisions: &[Precision]) {
         // Some gradients are zero except for rounding, such as that of a bias before a batch normalisation.
         let rounding = 1e-5 * norm(exact.values().flatten().copied());
         for (path, exact) in &exact {
-            let (found, expected) = (norm(exact.iter().copied()), pytorch[path].0);
+            let found = norm(exact.iter().copied());
+            let expected = pytorch[path].0;
             assert!(
                 (found - expected).abs() < 1e-3 * expected + rounding,
                 "{name} {path}: the norm is {found}, but PyTorch's is {expected}; has the case changed?"

@@ -69,7 +69,8 @@ impl Model for Probe {
     }
 
     fn forward(&self, input: Tensor<2>) -> Tensor<2> {
-        let ([rows, _], [_, channels, height, width]) = (input.dims(), self.before.dims());
+        let [rows, _] = input.dims();
+        let [_, channels, height, width] = self.before.dims();
         let x = input.reshape([rows, channels, height, width]) * self.before.val();
         let y = kernels::conv2d(&self.conv, x) * self.after.val();
         y.sum_dim(3).sum_dim(2).sum_dim(1).reshape([rows, 1])

@@ -64,7 +64,8 @@ impl Toy {
 
     /// The batch of a step, or one virtual shard of it, as a function of (step, shard, shards).
     pub fn batch(&self, step: u64, shard: usize, shards: usize) -> Batch {
-        let (from, to) = (shard * self.rows / shards, (shard + 1) * self.rows / shards);
+        let from = shard * self.rows / shards;
+        let to = (shard + 1) * self.rows / shards;
         let width = match &self.input {
             InputShape::Features(features) => *features as usize,
             InputShape::Image([c, h, w]) => (c * h * w) as usize,
@@ -266,13 +267,16 @@ pub fn check_similar(
     let expected = toy.train(first, 0..3, shards);
     let found = toy.train(second, 0..3, shards);
     for (expected, found) in expected.iter().zip(&found) {
-        let (a, b) = (expected.loss.unwrap(), found.loss.unwrap());
+        let a = expected.loss.unwrap();
+        let b = found.loss.unwrap();
         let allowed = tolerance * a.abs().max(1.0);
         assert!((a - b).abs() < allowed, "{a} {b}: {toy:?}");
-        let (a, b) = (expected.grad_norm, found.grad_norm);
+        let a = expected.grad_norm;
+        let b = found.grad_norm;
         assert!((a - b).abs() < 10.0 * tolerance * a, "{a} {b}: {toy:?}");
     }
-    let (a, b) = (toy.evaluate(first), toy.evaluate(second));
+    let a = toy.evaluate(first);
+    let b = toy.evaluate(second);
     let difference = (a["loss"] - b["loss"]).abs();
     assert!(difference < 10.0 * tolerance, "{a:?} {b:?}");
 }

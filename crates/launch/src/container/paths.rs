@@ -113,7 +113,8 @@ mod tests {
             };
             let here = ["/", "/data", "/results", "/opt", "/var"];
             let exists = |path: &Path| here.iter().any(|it| path == Path::new(it));
-            let (command, mounts) = ([word.to_owned()], [("/data".into(), true)]);
+            let command = [word.to_owned()];
+            let mounts = [("/data".into(), true)];
             let found = warn_of_unmounted((&program, &command), &program.env, &mounts, exists);
             assert_eq!(found.is_some(), expected.is_some(), "{found:?}");
             assert!(found.unwrap_or_default().contains(expected.unwrap_or("")));

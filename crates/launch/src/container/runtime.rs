@@ -95,9 +95,11 @@ impl Runtime {
     /// # Errors
     /// It cannot be started, or does not end.
     pub fn ask(self, arguments: &[impl AsRef<OsStr>]) -> Result<Answer, String> {
-        let (mut command, began) = (self.command(), Instant::now());
+        let mut command = self.command();
+        let began = Instant::now();
         command.args(arguments);
-        let (program, seconds) = (self.program(), ANSWER_MAX.as_secs());
+        let program = self.program();
+        let seconds = ANSWER_MAX.as_secs();
         let answer = run(command, &|| began.elapsed() < ANSWER_MAX);
         answer.map_err(|error| match error.kind() {
             io::ErrorKind::TimedOut => format!("{program} has not answered within {seconds} s"),
@@ -184,7 +186,8 @@ impl Engine {
 pub fn run(mut command: Command, may_wait: &dyn Fn() -> bool) -> io::Result<Answer> {
     // Files instead of pipes, which a process that the command leaves behind would keep open.
     let file = || memfd_create(c"output", MFdFlags::MFD_CLOEXEC).map(File::from);
-    let (mut printed, mut errors) = (file()?, file()?);
+    let mut printed = file()?;
+    let mut errors = file()?;
     command.stdout(printed.try_clone()?);
     command.stderr(errors.try_clone()?).process_group(0);
     // SAFETY: the closure only makes a system call. It kills the command when this thread ends.

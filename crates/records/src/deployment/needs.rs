@@ -47,7 +47,8 @@ fn deleted_need(
     deployment: &Deployment,
     write: &Write,
 ) -> Result<Option<String>, RunsError> {
-    let (model, selector) = (&deployment.model, deployment.spec.selector());
+    let model = &deployment.model;
+    let selector = deployment.spec.selector();
     match write {
         Write::Model(ModelWrite::Alias {
             name,

@@ -88,7 +88,8 @@ pub(super) enum Verdict {
 
 /// Log Bayes factor of an unknown rate (uniform prior) against `rate`, if `hits` of `all` requests are hits.
 fn log_bayes_factor(hits: u64, all: u64, rate: f64) -> f64 {
-    let (hits, rest) = (hits as f64, all.saturating_sub(hits) as f64);
+    let rest = all.saturating_sub(hits) as f64;
+    let hits = hits as f64;
     let unknown_rate =
         libm::lgamma(hits + 1.0) + libm::lgamma(rest + 1.0) - libm::lgamma(hits + rest + 2.0);
     let term = |count: f64, share: f64| {
@@ -177,10 +178,8 @@ pub(super) fn judge(all: &Counts, since_increase: &Counts, differ_max: f64) -> V
         .example
         .as_ref()
         .map(|FailedRequest { error, row }| format!(". Its error: {error}. Example row: {row}"));
-    let (failed, slow) = (
-        (all.new_failed, all.old_failed),
-        (all.new_slower, all.old_slower),
-    );
+    let failed = (all.new_failed, all.old_failed);
+    let slow = (all.new_slower, all.old_slower);
     let pairs = [
         (
             "fails more often",
@@ -200,7 +199,8 @@ pub(super) fn judge(all: &Counts, since_increase: &Counts, differ_max: f64) -> V
         }
     }
     if is_above(all.differed, all.requests, differ_max, alpha) {
-        let (differed, requests) = (all.differed, all.requests);
+        let differed = all.differed;
+        let requests = all.requests;
         let text = format!(
             "{differed} of {requests} predictions differ, more than {:.0} %",
             differ_max * 100.0
@@ -243,8 +243,10 @@ mod tests {
         let mut counts = Counts::default();
         for _ in 0..3_000 {
             let [a, b, c, d, e] = std::array::from_fn(|_| random(&mut state));
-            let (new_failed, old_failed) = (a < new[0], b < old[0]);
-            let (new_slower, old_slower) = (c < new[1], d < old[1]);
+            let new_failed = a < new[0];
+            let old_failed = b < old[0];
+            let new_slower = c < new[1];
+            let old_slower = d < old[1];
             counts.add(&Counts {
                 requests: 1,
                 new_failed: u64::from(new_failed && !old_failed),

@@ -95,7 +95,8 @@ impl Search {
     fn end(&mut self, number: u32, values: Vec<f64>) {
         match self {
             Search::Ours(sampler) => {
-                let (at, ending) = (1, Ending::Completed);
+                let at = 1;
+                let ending = Ending::Completed;
                 sampler.observe(&Event::ObservedAll { number, at, values });
                 sampler.observe(&Event::Ended { number, ending });
             }

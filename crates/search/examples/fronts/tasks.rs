@@ -117,7 +117,8 @@ fn mixed() -> Vec<Parameter> {
 fn dtlz2(point: &Assignment) -> Vec<f64> {
     let x = numbers(point);
     let g: f64 = x[2..].iter().map(|x| (x - 0.5) * (x - 0.5)).sum();
-    let (a, b) = (x[0] * PI / 2.0, x[1] * PI / 2.0);
+    let a = x[0] * PI / 2.0;
+    let b = x[1] * PI / 2.0;
     vec![
         (1.0 + g) * libm::cos(a) * libm::cos(b),
         (1.0 + g) * libm::cos(a) * libm::sin(b),
@@ -147,9 +148,12 @@ fn kursawe(x: &[f64]) -> Vec<f64> {
 }
 
 fn viennet(x: &[f64]) -> Vec<f64> {
-    let (x, y) = (x[0], x[1]);
+    let y = x[1];
+    let x = x[0];
     let square = x * x + y * y;
-    let (a, b, c) = (3.0 * x - 2.0 * y + 4.0, x - y + 1.0, square + 1.0);
+    let a = 3.0 * x - 2.0 * y + 4.0;
+    let b = x - y + 1.0;
+    let c = square + 1.0;
     vec![
         0.5 * square + libm::sin(square),
         a * a / 8.0 + b * b / 27.0 + 15.0,
@@ -163,8 +167,10 @@ fn network(point: &Assignment) -> Vec<f64> {
     let number = |name: &str| point[name].as_f64().unwrap();
     let share =
         |name: &str, min: f64, max: f64| libm::log(number(name) / min) / libm::log(max / min);
-    let (lr, decay) = (share("lr", 1e-5, 1.0), share("decay", 1e-6, 1e-1));
-    let (width, depth) = (share("width", 16.0, 1024.0), number("depth") / 8.0);
+    let lr = share("lr", 1e-5, 1.0);
+    let decay = share("decay", 1e-6, 1e-1);
+    let width = share("width", 16.0, 1024.0);
+    let depth = number("depth") / 8.0;
     let (middle, floor) = match &point["optimizer"] {
         Value::Text(kind) if kind == "adamw" => (0.42, 0.03),
         Value::Text(kind) if kind == "sgd" => (0.75, 0.0),
@@ -220,7 +226,8 @@ pub fn tasks() -> Vec<Task> {
     let sphere: Vec<Vec<f64>> = grid(300)
         .flat_map(|a| grid(300).map(move |b| (a * PI / 2.0, b * PI / 2.0)))
         .map(|(a, b)| {
-            let (c, s) = (libm::cos(a), libm::sin(a));
+            let c = libm::cos(a);
+            let s = libm::sin(a);
             vec![c * libm::cos(b), c * libm::sin(b), s]
         })
         .collect();

@@ -202,7 +202,8 @@ impl<'a> Sample<'a> {
         let mut sum = 0.0;
         for at in 1..count {
             sum += sorted[at - 1].1;
-            let (before, after) = (sorted[at - 1].0, sorted[at].0);
+            let before = sorted[at - 1].0;
+            let after = sorted[at].0;
             if at < LEAF_MIN || count - at < LEAF_MIN || before >= after {
                 continue;
             }
@@ -225,7 +226,8 @@ impl<'a> Sample<'a> {
         let mean = |c: usize| sums[c].0 / sums[c].1 as f64;
         order.sort_by(|a, b| mean(*a).total_cmp(&mean(*b)).then(a.cmp(b)));
         let total: f64 = order.iter().map(|c| sums[*c].0).sum();
-        let (mut sum, mut left) = (0.0, 0);
+        let mut sum = 0.0;
+        let mut left = 0;
         let mut best: Option<(f64, usize)> = None;
         for (at, category) in order.iter().enumerate() {
             sum += sums[*category].0;

@@ -12,7 +12,9 @@ fn parameter(name: &str, range: Range) -> Parameter {
 }
 
 fn real(name: &str) -> Parameter {
-    let (min, max, log) = (0.0, 1.0, false);
+    let min = 0.0;
+    let max = 1.0;
+    let log = false;
     parameter(name, Range::Real { min, max, log })
 }
 
@@ -243,7 +245,9 @@ fn results_of_a_search_are_weighted_to_represent_the_whole_space() {
 
 #[test]
 fn integers_with_log_count_by_their_logarithm() {
-    let (min, max, log) = (1, 1024, true);
+    let min = 1;
+    let max = 1024;
+    let log = true;
     let width = parameter("width", Range::Integer { min, max, log });
     let value = |p: &Assignment| libm::log2(number(p, "width")) + number(p, "x");
     check(vec![width, real("x")], 300, value, &[("width", 0.99)], 0.03);

@@ -76,7 +76,8 @@ fn shares(forest: &Forest, leaf: &Leaf, i: usize) -> Vec<f64> {
         None => vec![1.0; parts],
         Some(Span::Interval { from, to }) => {
             let overlap = |part: usize| {
-                let (low, high) = (from * parts as f64, to * parts as f64);
+                let low = from * parts as f64;
+                let high = to * parts as f64;
                 (high.min(part as f64 + 1.0) - low.max(part as f64)).clamp(0.0, 1.0)
             };
             (0..parts).map(overlap).collect()

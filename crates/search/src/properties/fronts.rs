@@ -342,7 +342,8 @@ fn a_long_history_of_several_objectives_has_bounded_memory() {
         let values = vec![values[0], values[0] - 0.01 * values[1]];
         sampler.observe(&Event::Created { number, parameters });
         if number < TRIALS - RUNNING {
-            let (at, ending) = (1, Ending::Completed);
+            let at = 1;
+            let ending = Ending::Completed;
             sampler.observe(&Event::ObservedAll { number, at, values });
             sampler.observe(&Event::Ended { number, ending });
         }

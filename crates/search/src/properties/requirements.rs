@@ -24,7 +24,8 @@ fn requirements(space: &Space, picks: &[(Index, Index, bool)]) -> Requirements {
         return Requirements::default();
     }
     let one = |(a, b, less): &(Index, Index, bool)| {
-        let (a, b) = (&a.get(&numbers).name, &b.get(&numbers).name);
+        let a = &a.get(&numbers).name;
+        let b = &b.get(&numbers).name;
         let order = if *less { "<=" } else { ">" };
         Requirement::parse(&format!("`{a}` - 1 {order} `{b}`")).unwrap()
     };
@@ -187,7 +188,8 @@ fn large_finite_spaces_can_be_searched_but_not_as_a_grid() {
         let made = Sampler::new(kind, space.clone(), Goal::Minimize, 1).unwrap();
         made.requiring(requirements.clone())
     };
-    let (size, max) = (1_000_000, 1 << 18);
+    let size = 1_000_000;
+    let max = 1 << 18;
     let refused = of(SamplerKind::Grid).unwrap_err();
     assert_eq!(refused, SamplerError::ConstrainedGridTooLarge { size, max });
     for kind in [SamplerKind::Random, SamplerKind::Sobol, SamplerKind::Tpe] {

@@ -174,7 +174,8 @@ impl Sweep {
                     next += 1;
                 }
                 None if next < drawn => {
-                    let (number, parameters) = (next, Assignment::new());
+                    let number = next;
+                    let parameters = Assignment::new();
                     scheduler.observe(&Event::Created { number, parameters });
                     queue.push_back((number, 0, scheduler.first_target(number)));
                     next += 1;
@@ -228,8 +229,11 @@ fn check_long(kind: SchedulerKind, budget: u64, sweep: &Sweep, bytes_max: f64) {
 #[test]
 fn a_long_sweep_has_bounded_memory() {
     const BUDGET: u64 = 9;
-    let (min, max, eta) = (1, BUDGET, 3);
-    let (threshold, delta) = (0.1, 0.0);
+    let min = 1;
+    let max = BUDGET;
+    let eta = 3;
+    let threshold = 0.1;
+    let delta = 0.0;
     for (kind, bytes_max) in [
         (SchedulerKind::None, 1.0),
         (SchedulerKind::Asha { min, max, eta }, 70.0),
@@ -254,7 +258,8 @@ fn a_long_sweep_has_bounded_memory() {
         ),
     ] {
         for (improvement, noise) in [(0.0, 0.3), (100.0, 0.0)] {
-            let (trials, running) = (100_000, 1_000);
+            let trials = 100_000;
+            let running = 1_000;
             let sweep = Sweep {
                 trials,
                 running,
@@ -269,7 +274,8 @@ fn a_long_sweep_has_bounded_memory() {
 /// Each arrival at a rung fits a forecast, so this sweep is shorter.
 #[test]
 fn a_long_sweep_with_forecasts_has_bounded_memory() {
-    let (min, max) = (1, 9);
+    let min = 1;
+    let max = 9;
     let sweep = Sweep {
         trials: 5_000,
         running: 500,
@@ -291,7 +297,10 @@ fn a_long_population_has_bounded_memory() {
         resample: 0.25,
         perturb: 0.2,
     };
-    let (trials, running, improvement, noise) = (100_000, 50, 0.0, 0.3);
+    let trials = 100_000;
+    let running = 50;
+    let improvement = 0.0;
+    let noise = 0.3;
     let sweep = Sweep {
         trials,
         running,

@@ -128,7 +128,8 @@ impl Checker<'_> {
             }
         }
         if a != b && a != Type::Mixed && b != Type::Mixed {
-            let (left_text, right_text) = (describe(left, a), describe(right, b));
+            let left_text = describe(left, a);
+            let right_text = describe(right, b);
             let problem = RequireProblem::NeverEqual {
                 left: left_text,
                 right: right_text,
@@ -146,7 +147,8 @@ impl Checker<'_> {
             && let Some(found) = self.parameter(name)
             && !found.range.contains(&Value::Text(text.clone()))
         {
-            let (parameter, text) = (name.clone(), text.clone());
+            let parameter = name.clone();
+            let text = text.clone();
             let problem = RequireProblem::NeverHas {
                 parameter,
                 value: text,

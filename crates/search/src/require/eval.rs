@@ -45,7 +45,8 @@ impl Trial<'_> {
             }
             Kind::Compare(order, left, right) => {
                 let order = if wanted { *order } else { order.negated() };
-                let (left, right) = (self.value(left)?, self.value(right)?);
+                let left = self.value(left)?;
+                let right = self.value(right)?;
                 Some(distance(order, &left, &right))
             }
             _ => match self.value(node)? {
@@ -63,7 +64,8 @@ impl Trial<'_> {
             Kind::Metric(name) => self.metrics.get(name).map(|value| Value::Real(*value)),
             Kind::Negative(inner) => Some(Value::Real(-self.number(inner)?)),
             Kind::Arithmetic(sign, left, right) => {
-                let (left, right) = (self.number(left)?, self.number(right)?);
+                let left = self.number(left)?;
+                let right = self.number(right)?;
                 Some(Value::Real(match sign {
                     Arithmetic::Add => left + right,
                     Arithmetic::Subtract => left - right,

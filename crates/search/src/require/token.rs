@@ -50,7 +50,8 @@ impl TokenKind {
 /// All tokens in order. The last one is [`TokenKind::End`].
 pub(super) fn tokenize(text: &str) -> Result<Vec<Token>, RequireError> {
     if text.len() > BYTES_MAX {
-        let (bytes, max) = (text.len(), BYTES_MAX);
+        let bytes = text.len();
+        let max = BYTES_MAX;
         let problem = RequireProblem::TooLong { bytes, max };
         return Err(RequireError { at: 1, problem });
     }

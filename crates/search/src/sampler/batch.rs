@@ -298,7 +298,9 @@ impl<'a> Batch<'a> {
         if sampler.axes.len() > SOBOL_DIMENSIONS_MAX {
             return self.draw(number, random::DRAWS);
         }
-        let (space, seed, given) = (&sampler.space, sampler.seed, Assignment::new());
+        let space = &sampler.space;
+        let seed = sampler.seed;
+        let given = Assignment::new();
         let point = |round| sobol::point(space, &given, seed, round, number);
         let first = point(0);
         if sampler.allowed.allows(&first) {
@@ -336,7 +338,9 @@ impl<'a> Batch<'a> {
     /// The first available point among `draws` random ones, or the last one if none is available.
     fn draw(&self, number: u32, draws: u32) -> Assignment {
         let sampler = self.sampler;
-        let (space, seed, given) = (&sampler.space, sampler.seed, Assignment::new());
+        let space = &sampler.space;
+        let seed = sampler.seed;
+        let given = Assignment::new();
         random::draw(space, &given, seed, number, draws, |p| self.is_available(p))
     }
 

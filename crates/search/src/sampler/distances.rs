@@ -79,7 +79,8 @@ fn positions(squared: &[f64], count: usize) -> (Vec<f64>, usize) {
         .collect();
     let mean = means.iter().sum::<f64>() / n;
     let product = |i: usize| {
-        let (row, column) = (i / count, i % count);
+        let row = i / count;
+        let column = i % count;
         -0.5 * (squared[i] - means[row] - means[column] + mean)
     };
     let products: Vec<f64> = (0..squared.len()).map(product).collect();

@@ -127,7 +127,8 @@ impl Output {
         let deviations = trials.iter().map(|t| context.history.deviation(t.number));
         let variances = output::variances(&losses, deviations);
         let fit_variances: Vec<f64> = chosen.iter().map(|i| variances[*i]).collect();
-        let (axes, noise) = (context.axes, fit::NOISE);
+        let axes = context.axes;
+        let noise = fit::NOISE;
         let kernel = fit::fit_uncertain(axes, &fit_points, &fit_values, &fit_variances, noise);
         Output {
             values,
@@ -315,7 +316,9 @@ mod tests {
 
     /// A sampler for one parameter that has observed trials at these positions, with these values.
     fn search(trials: &[(f64, f64)]) -> Sampler {
-        let (min, max, log) = (0.0, 1.0, false);
+        let min = 0.0;
+        let max = 1.0;
+        let log = false;
         let parameter = Parameter {
             name: "x".into(),
             range: Range::Real { min, max, log },
@@ -325,7 +328,9 @@ mod tests {
         let mut sampler = Sampler::new(SamplerKind::Gp, space, Goal::Minimize, 1).unwrap();
         for (number, (x, value)) in (0..).zip(trials) {
             let parameters = Assignment::from([("x".to_owned(), Value::Real(*x))]);
-            let (at, value, ending) = (1, *value, Ending::Completed);
+            let at = 1;
+            let value = *value;
+            let ending = Ending::Completed;
             sampler.observe(&Event::Created { number, parameters });
             sampler.observe(&Event::Observed { number, at, value });
             sampler.observe(&Event::Ended { number, ending });
@@ -416,7 +421,8 @@ mod tests {
 
     #[test]
     fn infeasible_trials_get_worse_losses_than_feasible_ones() {
-        let (feasible, infeasible) = (|loss| (Some(loss), None), |by| (None, Some(by)));
+        let feasible = |loss| (Some(loss), None);
+        let infeasible = |by| (None, Some(by));
         let failed = (None, None);
         let results = [
             feasible(1.0),

@@ -112,7 +112,8 @@ impl History {
     /// has no value.
     pub(super) fn with_forecasts(&self, goal: Goal, curves: &Curves) -> History {
         let forecast = Forecast::fit(curves);
-        let (mut history, mut forecasts) = (History::default(), Forecasts::default());
+        let mut history = History::default();
+        let mut forecasts = Forecasts::default();
         for (&number, trial) in &self.trials {
             let final_value = |(_, value): (u64, f64)| {
                 let rung = curves.highest_rung(number);

@@ -161,7 +161,8 @@ mod tests {
                 point
             };
             let points: Vec<Losses> = (0..20).map(&mut point).collect();
-            let (mut chosen, mut taken): (Vec<usize>, Vec<Losses>) = (vec![], vec![]);
+            let mut chosen: Vec<usize> = vec![];
+            let mut taken: Vec<Losses> = vec![];
             for _ in 0..8 {
                 let with = |i: usize| volume(&[&taken[..], &[points[i]]].concat(), &REFERENCE);
                 let others = (0..points.len()).filter(|i| !chosen.contains(i));

@@ -174,7 +174,8 @@ impl MultiObjective {
         rest.sort_unstable_by_key(|(sort_key, ranks, scored)| {
             (*sort_key, *ranks, scored.trial.number)
         });
-        let (mut sorted, mut found) = (SortedTrials::default(), 0);
+        let mut sorted = SortedTrials::default();
+        let mut found = 0;
         while found < count && !rest.is_empty() {
             let best_key = rest[0].0;
             let mut scan = FrontScan::default();
@@ -199,8 +200,9 @@ impl MultiObjective {
 
     /// The trials that are used, each with the keys by which it is sorted.
     fn used<'a>(context: &Context<'a>) -> Vec<(SortKey, Ranks, ScoredTrial<'a>)> {
-        let (history, goal, multi_objective) =
-            (context.history, context.goal, context.multi_objective);
+        let history = context.history;
+        let goal = context.goal;
+        let multi_objective = context.multi_objective;
         let scored = |trial: EvaluatedTrial<'a>| {
             let losses = *multi_objective.losses.get(&trial.number)?;
             let sort_key = history.sort_key(goal, trial.number)?.without_value();

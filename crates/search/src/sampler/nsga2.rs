@@ -114,8 +114,10 @@ fn cross(axis: &Axis, a: f64, b: f64, rng: &mut ChaCha8Rng) -> f64 {
     if let Axis::Category { .. } = axis {
         return if lower_child { a } else { b };
     }
-    let (a, b) = (axis.position(a), axis.position(b));
-    let (low, high) = (a.min(b), a.max(b));
+    let a = axis.position(a);
+    let b = axis.position(b);
+    let low = a.min(b);
+    let high = a.max(b);
     let draw = unit(rng.next_u64());
     if high - low < 1e-14 {
         return axis.coordinate(if lower_child { a } else { b });

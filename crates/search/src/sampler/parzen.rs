@@ -245,7 +245,8 @@ fn column<'a>(
         },
         Axis::Continuous => {
             let centre: Vec<f64> = centres.collect();
-            let (mut precision, mut log_norm) = (Vec::new(), Vec::new());
+            let mut precision = Vec::new();
+            let mut log_norm = Vec::new();
             for &centre in &centre {
                 if is_inactive(centre) {
                     precision.push(0.0);

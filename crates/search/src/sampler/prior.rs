@@ -103,7 +103,8 @@ impl SearchPoints {
         let all_inactive = vec![INACTIVE; axes.len()];
         let good: Vec<&[f64]> = self.good().collect();
         let bad: Vec<&[f64]> = self.bad().collect();
-        let (good_weights, bad_weights) = (vec![1.0; good.len()], vec![1.0; bad.len()]);
+        let good_weights = vec![1.0; good.len()];
+        let bad_weights = vec![1.0; bad.len()];
         let good_density = Parzen::new(axes, good, good_weights, &all_inactive, GOOD_BANDWIDTH);
         let bad_density = Parzen::new(axes, bad, bad_weights, &all_inactive, BAD_BANDWIDTH);
         let mut scratch = Vec::new();
@@ -112,7 +113,8 @@ impl SearchPoints {
                 - bad_density.log_density(point, &mut scratch)
         });
         let scores: Vec<f64> = scores.collect();
-        let (mut in_order, mut pairs) = (0_i64, 0_i64);
+        let mut in_order = 0_i64;
+        let mut pairs = 0_i64;
         for (i, (_, loss)) in current.iter().enumerate() {
             for (j, (_, other)) in current[..i].iter().enumerate() {
                 if loss == other {

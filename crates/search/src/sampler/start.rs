@@ -69,7 +69,8 @@ fn add_parents(space: &Space, point: &Assignment) -> Result<Assignment, StartErr
             return Err(StartError::Unknown { parameter });
         };
         if !parameter.range.contains(value) {
-            let (parameter, value) = (name.clone(), value.clone());
+            let parameter = name.clone();
+            let value = value.clone();
             return Err(StartError::Outside { parameter, value });
         }
     }

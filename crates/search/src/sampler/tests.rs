@@ -41,7 +41,9 @@ fn check(kind: SamplerKind, space: Space, expected: Result<(SamplerKind, Option<
 #[test]
 fn bohb_works_only_with_tpe() {
     use SamplerKind::{Auto, Cmaes, Tpe};
-    let (min, max, eta) = (1, 9, 3);
+    let min = 1;
+    let max = 9;
+    let eta = 3;
     let with_scheduler = |kind, scheduler| {
         let scheduler = Scheduler::new(scheduler, Goal::Minimize, 9).unwrap();
         let sampler = Sampler::new(kind, space(2, &REAL), Goal::Minimize, 1).unwrap();

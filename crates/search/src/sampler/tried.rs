@@ -122,7 +122,8 @@ mod tests {
             (&[1, 2, 5], &[3, 5, 6, 0]),
             (&[], &[4, 5, 5]),
         ] {
-            let (mut base, mut all) = (TriedPoints::default(), TriedPoints::default());
+            let mut base = TriedPoints::default();
+            let mut all = TriedPoints::default();
             before.iter().for_each(|index| base.insert(*index));
             before
                 .iter()

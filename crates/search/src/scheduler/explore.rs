@@ -44,12 +44,14 @@ pub fn explore(
     let mut fork = Assignment::new();
     for parameter in space.parameters() {
         // Random numbers are drawn for each parameter, active or not, so that the value of one does not depend on which others are active.
-        let (resample_draw, direction, new_value) =
-            (rng.next_u64(), rng.next_u64(), rng.next_u64());
+        let resample_draw = rng.next_u64();
+        let direction = rng.next_u64();
+        let new_value = rng.next_u64();
         if !space.active(&fork, parameter) {
             continue;
         }
-        let (name, range) = (&parameter.name, &parameter.range);
+        let name = &parameter.name;
+        let range = &parameter.range;
         let old = parent.get(name).filter(|old| range.contains(old));
         let value = match old {
             Some(old) if kept.contains(name.as_str()) => old.clone(),
@@ -155,7 +157,8 @@ mod tests {
             max,
             log: false,
         };
-        let (up, down) = (1.0 + 0.2, 1.0 - 0.2);
+        let up = 1.0 + 0.2;
+        let down = 1.0 - 0.2;
         check(
             real(0.0, 1.0),
             Value::Real(0.5),

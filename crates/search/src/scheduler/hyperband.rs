@@ -198,10 +198,8 @@ mod tests {
                 );
             }
         }
-        let (estimated, counted) = (
-            hyperband.counts(COUNTED_MAX + 1),
-            hyperband.counts(COUNTED_MAX),
-        );
+        let estimated = hyperband.counts(COUNTED_MAX + 1);
+        let counted = hyperband.counts(COUNTED_MAX);
         assert!(
             estimated
                 .iter()
@@ -221,7 +219,9 @@ mod tests {
     /// Trials of one bracket do not decide about those of another.
     #[test]
     fn trials_are_compared_only_within_their_bracket() {
-        let (min, max, eta) = (1, 9, 3);
+        let min = 1;
+        let max = 9;
+        let eta = 3;
         let kind = SchedulerKind::Hyperband { min, max, eta };
         let mut scheduler = Scheduler::new(kind, Goal::Minimize, max).unwrap();
         let hyperband = hyperband(min, max, eta);
@@ -230,7 +230,8 @@ mod tests {
                 .filter(|n| hyperband.bracket(*n) == bracket)
                 .collect()
         };
-        let (wide, narrow) = (in_bracket(0), in_bracket(1));
+        let wide = in_bracket(0);
+        let narrow = in_bracket(1);
         for number in wide.iter().take(2).chain(narrow.iter().take(2)) {
             scheduler.observe(&Event::Created {
                 number: *number,

@@ -183,7 +183,8 @@ impl Median {
             Entry::Vacant(_) => &compute(),
         };
         let (lower, upper) = ranks.middle();
-        let (lower, upper) = (lower.map(|rank| goal.value(rank)), goal.value(upper?));
+        let lower = lower.map(|rank| goal.value(rank));
+        let upper = goal.value(upper?);
         let count = ranks.len();
         let median = match lower {
             Some(lower) if count.is_multiple_of(2) && lower.is_finite() && upper.is_finite() => {
@@ -293,9 +294,11 @@ mod tests {
                 }
                 median.end(number, if chance == 0 { Ending::Pruned } else { Ending::Completed });
                 for at in (1..9).map(|i| i * step).chain(asked..asked + 9) {
-                    let (found, expected) = (median.median_at(at), median_of(&median, at));
+                    let found = median.median_at(at);
+                    let expected = median_of(&median, at);
                     prop_assert_eq!(found.map(|f| f.1), expected.map(|e| e.1));
-                    let (found, expected) = (found.map_or(0.0, |f| f.0), expected.map_or(0.0, |e| e.0));
+                    let found = found.map_or(0.0, |f| f.0);
+                    let expected = expected.map_or(0.0, |e| e.0);
                     prop_assert!(found == expected || found.is_nan() && expected.is_nan());
                 }
                 if chance == 1 {

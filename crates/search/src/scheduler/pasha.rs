@@ -190,7 +190,8 @@ impl Pasha {
 
 /// The distance between two learning curves at their last common units, if they cross at least twice. Then their order is taken for noise.
 fn noise_distance(a: &[(u64, f64)], b: &[(u64, f64)]) -> Option<f64> {
-    let (mut i, mut j) = (0, 0);
+    let mut i = 0;
+    let mut j = 0;
     let mut crossings = 0;
     let mut was_first_lower = None;
     let mut distance = None;
@@ -219,7 +220,8 @@ fn percentile(mut values: Vec<f64>) -> f64 {
     let index = PERCENTILE * (values.len().saturating_sub(1)) as f64;
     let below = libm::floor(index);
     let at = |i: f64| values.get(i as usize).copied().unwrap_or(0.0);
-    let (low, high) = (at(below), at(libm::ceil(index)));
+    let low = at(below);
+    let high = at(libm::ceil(index));
     low + (high - low) * (index - below)
 }
 

@@ -71,7 +71,8 @@ impl Plateau {
     }
 
     fn take_value(&mut self, number: u32, at: u64, value: f64, budget: u64) -> Verdict {
-        let (goal, delta) = (self.goal, self.delta);
+        let goal = self.goal;
+        let delta = self.delta;
         let track = self.trials.entry(number).or_default();
         if track.ended {
             return Verdict::Continue;

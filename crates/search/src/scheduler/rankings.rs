@@ -97,7 +97,8 @@ mod tests {
         };
         let pairs = sorted(|p| p.higher).into_iter().zip(sorted(|p| p.lower));
         pairs.into_iter().all(|(higher, lower)| {
-            let (a, b) = (higher.lower, lower.lower);
+            let a = higher.lower;
+            let b = lower.lower;
             higher.number == lower.number || a == b || (a - b).abs() <= epsilon
         })
     }

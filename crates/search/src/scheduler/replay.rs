@@ -47,12 +47,14 @@ mod tests {
 
     /// One worker runs a search with this many trials to its end, where trial i has the value i. Returns the history.
     fn search(scheduler: &mut Scheduler, trials: u32) -> Vec<Event> {
-        let (mut history, mut next) = (Vec::new(), 0);
+        let mut history = Vec::new();
+        let mut next = 0;
         loop {
             let (number, target) = match scheduler.promotable() {
                 Some(Promotion { number, .. }) => (number, scheduler.promote(number).unwrap()),
                 None if next < trials => {
-                    let (number, parameters) = (next, Assignment::new());
+                    let number = next;
+                    let parameters = Assignment::new();
                     history.push(Event::Created { number, parameters });
                     scheduler.observe(history.last().unwrap());
                     next += 1;
@@ -72,7 +74,8 @@ mod tests {
     }
 
     fn kinds(max: u64) -> [SchedulerKind; 3] {
-        let (min, eta) = (1, 3);
+        let min = 1;
+        let eta = 3;
         [
             SchedulerKind::Asha { min, max, eta },
             SchedulerKind::Hyperband { min, max, eta },

@@ -123,7 +123,8 @@ mod tests {
     fn the_approximation_is_close_to_the_exact_value() {
         for least in [1_300, 1_500, 1_700, 1_900] {
             let ranks: Vec<usize> = (1..=50).map(|rank| 2 * rank).collect();
-            let (exact, normal) = (share_at_least(&ranks, least), normal_tail(&ranks, least));
+            let exact = share_at_least(&ranks, least);
+            let normal = normal_tail(&ranks, least);
             assert!((exact - normal).abs() < 0.004, "{least}: {exact} {normal}");
         }
         let many: Vec<f64> = (1..=200).map(f64::from).collect();

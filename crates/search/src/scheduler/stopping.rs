@@ -179,7 +179,8 @@ mod tests {
     fn a_trial_that_has_ended_is_not_stopped_again() {
         let mut scheduler = Stopping::new(Goal::Maximize, 1, 9, 2);
         for number in [0, 1] {
-            let (at, value) = (1, f64::from(number));
+            let at = 1;
+            let value = f64::from(number);
             scheduler.observe(&Event::Observed { number, at, value });
         }
         let ending = Ending::Pruned;

@@ -126,7 +126,8 @@ impl Wilcoxon {
     fn reason_to_stop(&self, values: &BTreeMap<u64, Option<f64>>) -> Option<StopReason> {
         let best = self.best.as_ref()?;
         let worse = |(at, value): (&u64, &Option<f64>)| {
-            let (value, other) = ((*value)?, (*best.values.get(at)?)?);
+            let value = (*value)?;
+            let other = (*best.values.get(at)?)?;
             Some(self.goal.loss(value) - self.goal.loss(other))
         };
         let differences: Vec<f64> = values.iter().filter_map(worse).collect();

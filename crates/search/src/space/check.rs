@@ -73,7 +73,8 @@ fn range_problems(range: &Range) -> Vec<SpaceProblem> {
                 }
             }
             if min > max {
-                let (min, max) = (Value::Real(*min), Value::Real(*max));
+                let min = Value::Real(*min);
+                let max = Value::Real(*max);
                 problems.push(SpaceProblem::MinAboveMax { min, max });
             }
             if *log && min.is_finite() && *min <= 0.0 {
@@ -86,7 +87,8 @@ fn range_problems(range: &Range) -> Vec<SpaceProblem> {
         Range::Integer { min, max, log } => {
             let mut problems = Vec::new();
             if min > max {
-                let (min, max) = (Value::Int(*min), Value::Int(*max));
+                let min = Value::Int(*min);
+                let max = Value::Int(*max);
                 problems.push(SpaceProblem::MinAboveMax { min, max });
             }
             if *log && *min <= 0 {
@@ -155,7 +157,8 @@ fn distance_problem(values: &[Value], rows: &[Vec<f64>]) -> Option<SpaceProblem>
     }
     for (i, row) in rows.iter().enumerate() {
         for (j, distance) in row.iter().enumerate() {
-            let (from, to) = (values[i].clone(), values[j].clone());
+            let from = values[i].clone();
+            let to = values[j].clone();
             if i == j && *distance != 0.0 {
                 return Some(SpaceProblem::SelfDistanceNotZero { value: from });
             }
@@ -185,7 +188,8 @@ fn condition_problems(
         return vec![SpaceProblem::ContinuousParent { parent }];
     }
     if condition.any_of.len() > VALUES_MAX {
-        let (count, max) = (condition.any_of.len(), VALUES_MAX);
+        let count = condition.any_of.len();
+        let max = VALUES_MAX;
         return vec![SpaceProblem::ConditionTooLong { parent, count, max }];
     }
     let invalid_values = condition

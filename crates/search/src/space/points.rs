@@ -230,8 +230,10 @@ fn find_components(parameters: &[Parameter]) -> Vec<Vec<usize>> {
             .iter()
             .filter_map(|c| by_name.get(c.parameter.as_str()))
         {
-            let (a, b) = (component_of[*parent], component_of[child]);
-            let (keep, drop) = (a.min(b), a.max(b));
+            let a = component_of[*parent];
+            let b = component_of[child];
+            let keep = a.min(b);
+            let drop = a.max(b);
             component_of
                 .iter_mut()
                 .filter(|c| **c == drop)

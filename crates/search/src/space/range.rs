@@ -165,7 +165,8 @@ impl Range {
             Range::Real { min, max, log } => {
                 let value = value.as_f64()?;
                 if *log {
-                    let (low, high) = (libm::log(*min), libm::log(*max));
+                    let low = libm::log(*min);
+                    let high = libm::log(*max);
                     (libm::log(value) - low) / (high - low)
                 } else {
                     // Divided by two, so that the width does not overflow.

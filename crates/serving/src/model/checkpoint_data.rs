@@ -89,7 +89,9 @@ pub async fn read_part(
         .transfer(&format!("reading {}", part.name), "bytes");
     let of_chunk = |chunk: BlobRef| (0..piece_count(chunk.bytes)).map(move |index| (chunk, index));
     let pieces: Vec<(BlobRef, u64)> = part.chunks.iter().copied().flat_map(of_chunk).collect();
-    let (mut bytes, mut ahead, mut downloads) = (0, pieces.iter(), VecDeque::new());
+    let mut bytes = 0;
+    let mut ahead = pieces.iter();
+    let mut downloads = VecDeque::new();
     let mut hash = blake3::Hasher::new();
     for &(chunk, index) in &pieces {
         let free = blobs.transfers_max() - downloads.len();

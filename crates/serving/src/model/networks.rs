@@ -66,7 +66,8 @@ pub fn open(
     encodings: &[Encoding],
     weights: &[u8],
 ) -> Result<BTreeMap<String, ColumnNetwork>, String> {
-    let (mut networks, mut bodies) = (BTreeMap::new(), Vec::new());
+    let mut networks = BTreeMap::new();
+    let mut bodies = Vec::new();
     for Embedded { input, .. } in encodings.iter().filter_map(Encoding::embedded) {
         let column = input.column();
         let lacks = || format!("it lacks the network of column {column:?}");

@@ -150,7 +150,8 @@ impl TrainedModel {
             None => Threshold::Probability(old.probability),
         };
         if self.columns()?.output.classes().len() != 2 {
-            let (model, trial) = (&earlier.name, &self.name);
+            let model = &earlier.name;
+            let trial = &self.name;
             let text = format!("{model} has a threshold, but {trial} does not have two classes");
             let hint = format!("register {trial} by hand, and roll it out with bonfire deploy");
             return Err(Error::invalid(text).hint(hint));
@@ -159,7 +160,9 @@ impl TrainedModel {
         let Some(new) = self.threshold_class().filter(|new| *new != old.class) else {
             return Ok(());
         };
-        let (model, old, trial) = (&earlier.name, &old.class, &self.name);
+        let model = &earlier.name;
+        let old = &old.class;
+        let trial = &self.name;
         let text = format!(
             "the threshold of {model} is for the class {old:?}, but the positive class of {trial} is {new:?}"
         );
@@ -250,7 +253,8 @@ fn best_f1(mut scores: Vec<(f32, bool, f64)>) -> Option<BestF1> {
     let positives = scores.iter().filter(|(_, is_positive, _)| *is_positive);
     let positives: f64 = positives.map(|(_, _, weight)| weight).sum();
     let mut best: Option<BestF1> = None;
-    let (mut found, mut predicted) = (0.0, 0.0);
+    let mut found = 0.0;
+    let mut predicted = 0.0;
     for (i, (score, is_positive, weight)) in scores.iter().enumerate() {
         found += weight * f64::from(*is_positive);
         predicted += weight;

@@ -44,7 +44,8 @@ pub async fn read_pretrained(
         Some(blob) => Some(String::from_utf8_lossy(&get(blob).await?).into_owned()),
         None => None,
     };
-    let (published, trained) = (get(network.weights).await?, read(client, of, part).await?);
+    let published = get(network.weights).await?;
+    let trained = read(client, of, part).await?;
     let weights = pretrained::export(
         &network.architecture,
         &published,

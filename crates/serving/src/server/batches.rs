@@ -179,7 +179,8 @@ impl ServedModel {
 
     /// Predicts some rows, and counts them for monitoring. Also returns notes about their values.
     pub async fn predict(&self, mut rows: Rows) -> Result<(Vec<f64>, Vec<String>), Problem> {
-        let (model, count) = (&self.model, rows.len());
+        let model = &self.model;
+        let count = rows.len();
         let notes = match &model.encoder {
             Some(encoder) => encoder.read(&mut rows),
             None => Ok(Vec::new()),
@@ -310,7 +311,8 @@ fn run_batches(
 
 impl Engine {
     fn predict(&mut self, inputs: &[Input]) -> Result<Vec<f64>, String> {
-        let (mut batches, mut rows) = (Vec::new(), Vec::new());
+        let mut batches = Vec::new();
+        let mut rows = Vec::new();
         for input in inputs {
             match input {
                 Input::Encoded(batch) => batches.push(batch.clone()),

@@ -86,7 +86,8 @@ mod tests {
     use super::*;
 
     fn gzip(length: usize) -> Vec<u8> {
-        let (plain, mut packed) = (vec![b'a'; length], Vec::new());
+        let plain = vec![b'a'; length];
+        let mut packed = Vec::new();
         let mut encoder = GzEncoder::new(&plain[..], Compression::fast());
         encoder.read_to_end(&mut packed).unwrap();
         packed

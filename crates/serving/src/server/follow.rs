@@ -334,7 +334,8 @@ impl Follower {
         versions: &Versions,
         version: &Version,
     ) -> Result<Option<ServedModel>, Error> {
-        let (id, number) = (VersionId::of(version), &version.version);
+        let id = VersionId::of(version);
+        let number = &version.version;
         if let Some(candidate) = &versions.candidate
             && candidate.served.model.id.as_ref() == Some(&id)
         {
@@ -367,7 +368,8 @@ impl Follower {
         let client = self.connection.as_deref().map(Connection::client);
         let set = trained.set_threshold(client, self.threshold);
         let set = self.announce_during(set).await;
-        let (limits, reporter) = (self.limits, self.reporter);
+        let limits = self.limits;
+        let reporter = self.reporter;
         let start = move || set.and_then(|()| ServedModel::start(&trained, limits, reporter));
         let started = self
             .announce_during(tokio::task::spawn_blocking(start))

@@ -190,10 +190,8 @@ impl GrpcInferenceService for Server {
         request: Request<ModelInferRequest>,
     ) -> Result<Response<ModelInferResponse>, Status> {
         let mut request = request.into_inner();
-        let (name, version) = (
-            std::mem::take(&mut request.model_name),
-            std::mem::take(&mut request.model_version),
-        );
+        let name = std::mem::take(&mut request.model_name);
+        let version = std::mem::take(&mut request.model_version);
         let versions = requested_versions(self, &ModelPath { name, version })?;
         let current = &versions.current.model;
         let infer = read(request, &current.columns).map_err(Problem::bad_request)?;

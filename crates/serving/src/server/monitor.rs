@@ -68,12 +68,14 @@ impl Monitor {
                 .find(|baseline| baseline.name == name)
                 .cloned()
         };
-        let (mut columns, mut categories) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut categories = Vec::new();
         for encoding in &model.encodings {
             if encoding.width().is_none() || encoding.has_only_date_parts() {
                 continue;
             }
-            let (column, values) = (encoding.column(), encoding.categories());
+            let column = encoding.column();
+            let values = encoding.categories();
             if columns.len() < COLUMNS_MAX
                 && let Some(baseline) = find(column)
             {

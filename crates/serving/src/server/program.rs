@@ -81,7 +81,8 @@ impl Program {
     /// Why one of these steps fails.
     pub fn start(trained: &TrainedModel, reporter: Reporter) -> Result<Program, Error> {
         let command = trained.serve_command()?;
-        let (name, model) = (trained.label(), &trained.description);
+        let name = trained.label();
+        let model = &trained.description;
         inputs::check_secrets(&name, model, reporter)?;
         let mut folder = tempfile::Builder::new();
         let folder = folder
@@ -97,7 +98,8 @@ impl Program {
         let secrets = inputs::secrets(model);
         let mut container = None;
         if let Some(program) = inputs::in_image(model, &command, &environment, &secrets) {
-            let (image, folders) = (trained.image_path(), [folder.path(), &work, &home]);
+            let image = trained.image_path();
+            let folders = [folder.path(), &work, &home];
             let uses_gpu = model.spec["resources"]["gpu"]
                 .as_f64()
                 .is_some_and(|gpu| gpu > 0.0);
@@ -154,7 +156,8 @@ impl Program {
         let mut child = command
             .spawn()
             .map_err(|e| format!("cannot be started ({first}): {e}"))?;
-        let (input, output) = (child.stdin.take(), child.stdout.take());
+        let input = child.stdin.take();
+        let output = child.stdout.take();
         let (send, lines) = channel();
         if let Some(output) = output {
             std::thread::spawn(move || {

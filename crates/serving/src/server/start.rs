@@ -65,7 +65,8 @@ impl Listening {
             .model
             .split_once('@')
             .unwrap_or((&settings.model, ""));
-        let (model, alias) = (model.to_owned(), alias.to_owned());
+        let model = model.to_owned();
+        let alias = alias.to_owned();
         let name = match (&settings.name, &fleet) {
             (Some(name), _) => name.clone(),
             (None, Some(_)) => model.clone(),

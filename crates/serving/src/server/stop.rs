@@ -48,7 +48,8 @@ async fn serve_until(listening: Listening, end: impl Future<Output = Ending>) ->
         ..
     } = listening;
     let is_deployed = follower.as_ref().is_some_and(|f| f.deployment.is_some());
-    let (unfollow, close) = (CancellationToken::new(), CancellationToken::new());
+    let unfollow = CancellationToken::new();
+    let close = CancellationToken::new();
     let following = follower.map(|follower| tokio::spawn(follower.follow(unfollow.clone())));
     let serving = axum::serve(listener, router(server.clone()));
     let serving = serving.with_graceful_shutdown(close.clone().cancelled_owned());

@@ -132,7 +132,8 @@ impl InferRequest {
     ) -> Result<(Vec<u8>, Option<usize>), String> {
         let model = &prediction.model;
         let selected = self.outputs(model, &prediction.values)?;
-        let (mut tail, mut outputs) = (Vec::new(), Vec::new());
+        let mut tail = Vec::new();
+        let mut outputs = Vec::new();
         let any_binary = selected.iter().any(|(_, binary)| *binary);
         for (tensor, binary) in selected {
             let mut output =

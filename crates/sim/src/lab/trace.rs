@@ -45,7 +45,8 @@ pub fn schedule_trace(csv: &str, machines: u64, interrupts: bool) -> Result<Stri
             format!("{machine}:{gpus}")
         };
         let places: Vec<String> = run.places.iter().map(place).collect();
-        let (name, places) = (names[run.job], places.join(" "));
+        let name = names[run.job];
+        let places = places.join(" ");
         let _ = writeln!(schedule, "{name},{},{},{places}", run.start_s, run.end_s);
     }
     Ok(schedule)

@@ -61,6 +61,7 @@ pub(crate) fn median(numbers: impl Iterator<Item = f64>) -> f64 {
     let Some(last) = sorted.len().checked_sub(1) else {
         return f64::NAN;
     };
-    let (low, high) = (sorted[last / 2], sorted[last.div_ceil(2)]);
+    let low = sorted[last / 2];
+    let high = sorted[last.div_ceil(2)];
     low + (high - low) / 2.0
 }

@@ -167,7 +167,8 @@ impl World<'_> {
     }
 
     pub(super) fn tick_deployment(&mut self) -> Result<(), String> {
-        let (now, changes) = (self.queue.now(), &self.scenario.deployment);
+        let now = self.queue.now();
+        let changes = &self.scenario.deployment;
         if changes.is_empty() {
             return Ok(());
         }
@@ -235,7 +236,8 @@ impl World<'_> {
 
     /// What a coordinator does in one round, if it considers itself the leader.
     fn take_step(&mut self, node_index: usize) -> Result<(), String> {
-        let (time, now) = (self.time(), self.queue.now());
+        let time = self.time();
+        let now = self.queue.now();
         let listener = self.deployment.listeners.get(&node_index);
         let listener = listener.filter(|listener| listener.proposed.is_none());
         let Some((node, listener)) = self.machines[node_index].node.as_ref().zip(listener) else {
@@ -250,7 +252,8 @@ impl World<'_> {
             hanging: Default::default(),
             is_complete: listener.since + SILENCE_MS_MAX <= now,
         };
-        let (cluster, wanted) = (node.cluster(), self.deployment.wanted.as_ref());
+        let cluster = node.cluster();
+        let wanted = self.deployment.wanted.as_ref();
         if self.has_bug(PlantedBug::TakesStartedForReady) {
             let attempts = cluster.workers().flat_map(|worker| worker.attempts());
             announced.attempts.extend(attempts.map(|(_, id)| id));

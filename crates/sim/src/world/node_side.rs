@@ -10,7 +10,9 @@ use crate::scenario::PlantedBug;
 
 impl World<'_> {
     pub(super) fn start_node(&mut self, index: usize) -> Result<(), String> {
-        let (bug, time, count) = (self.scenario.bug, self.time(), self.machines.len() as u64);
+        let bug = self.scenario.bug;
+        let time = self.time();
+        let count = self.machines.len() as u64;
         let machine = &mut self.machines[index];
         machine.incarnation += 1;
         let is_restart = machine.incarnation > 1;

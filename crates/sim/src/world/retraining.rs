@@ -129,7 +129,8 @@ impl World<'_> {
     }
 
     fn raise_alert(&mut self) -> Result<(), String> {
-        let (now, database) = (self.queue.now(), &self.retrainings.database);
+        let now = self.queue.now();
+        let database = &self.retrainings.database;
         let next = self.scenario.retrainings.get(self.retrainings.started);
         let served = Some(database.served);
         let wanted = Retraining::wanted(&database.records, "drift", served, now as i64);
@@ -143,7 +144,8 @@ impl World<'_> {
     }
 
     fn end_rollout(&mut self) {
-        let (ends, is_promoted) = (self.draw(30) == 0, self.draw(4) > 0);
+        let ends = self.draw(30) == 0;
+        let is_promoted = self.draw(4) > 0;
         let database = &mut self.retrainings.database;
         if let Some(rollout) = database
             .rollout

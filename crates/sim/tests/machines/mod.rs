@@ -388,7 +388,8 @@ fn an_attempt_that_returns_but_may_not_go_on_still_saves() {
         room.pass_without(200, Some(0));
         room.machines[0].is_leaving = is_leaving;
         if !is_leaving {
-            let (action, at) = (SweepAction::Pause, room.time().wall);
+            let action = SweepAction::Pause;
+            let at = room.time().wall;
             room.command(Command::ControlSweep {
                 sweep: job,
                 action,
@@ -407,7 +408,8 @@ fn an_attempt_that_returns_but_may_not_go_on_still_saves() {
 fn a_worker_gets_an_attempt_back_whose_sweep_was_paused_before_the_loss() {
     let mut room = Room::new(1, 1);
     let sweep = room.submit("ann", Some(HOUR), GPU);
-    let (action, time) = (SweepAction::Pause, room.time());
+    let action = SweepAction::Pause;
+    let time = room.time();
     let at = time.wall;
     let pause = Command::ControlSweep { sweep, action, at };
     room.coordinator.apply(None, vec![pause]);
@@ -428,7 +430,8 @@ fn an_unconfirmed_checkpoint_of_a_lost_worker_is_not_proposed() {
     let mut room = Room::new(1, 1);
     let job = room.submit("ann", Some(HOUR), GPU);
     room.pass_without(200, Some(0));
-    let (sweep, time) = (room.sweep(job), room.time());
+    let sweep = room.sweep(job);
+    let time = room.time();
     let id = sweep.attempt_of(&sweep.trial(0).unwrap());
     let input = Input::EventWaits {
         worker: WorkerId(1),

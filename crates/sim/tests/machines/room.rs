@@ -97,7 +97,8 @@ impl Room {
 
     /// `rest`: further lines of the spec.
     pub fn submit(&mut self, user: &str, seconds: Option<u64>, rest: &str) -> SweepId {
-        let (number, who) = (self.jobs.len(), user.to_owned());
+        let number = self.jobs.len();
+        let who = user.to_owned();
         let text = format!("kind: sweep\nversion: 1\nname: job\ncommand: [a]\n{rest}\n");
         let command = Box::new(Command::CreateSweep {
             request: number as u64,
@@ -199,7 +200,8 @@ impl Room {
     }
 
     pub fn resume(&mut self, index: usize, gpu: Option<&str>) {
-        let (worker, device) = (self.machines[index].info.worker, gpu.map(str::to_owned));
+        let worker = self.machines[index].info.worker;
+        let device = gpu.map(str::to_owned);
         self.command(Command::Reopen { worker, device });
     }
 
@@ -264,7 +266,8 @@ impl Room {
     }
 
     fn heartbeat(&mut self, index: usize) {
-        let (worker, status) = (self.machines[index].info.worker, self.status(index));
+        let worker = self.machines[index].info.worker;
+        let status = self.status(index);
         self.coordinator
             .inbox
             .push_back(Input::Heartbeat { worker, status });
@@ -293,10 +296,8 @@ impl Room {
         let Some(index) = self.machines.iter().position(|m| m.info.worker == worker) else {
             return;
         };
-        let (machine, state) = (
-            &self.machines[index],
-            self.coordinator.cluster.worker(worker).unwrap(),
-        );
+        let machine = &self.machines[index];
+        let state = self.coordinator.cluster.worker(worker).unwrap();
         let mut places = self.coordinator.cluster.places_on(state);
         let (.., place) = places.find(|(other, ..)| *other == id).unwrap();
         let gpus = Vec::from_iter(place.devices(&state.info).into_iter().map(str::to_owned));

@@ -29,7 +29,8 @@ fn submit_some(room: &mut Room, rng: &mut ChaCha8Rng) {
 }
 
 fn check_week(seed: u64) {
-    let (mut room, mut rng) = (Room::new(4, 4), ChaCha8Rng::seed_from_u64(seed));
+    let mut room = Room::new(4, 4);
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
     room.step_s = 100;
     let mut seen = BTreeSet::new();
     for hour in 0..7 * 24 {

@@ -51,7 +51,8 @@ fn control(world: &mut World, sweep: SweepId, action: SweepAction) {
 }
 
 fn explanation(world: &mut World, id: SweepId) -> String {
-    let (document, sweep) = (world.document(), world.sweep(id));
+    let document = world.document();
+    let sweep = world.sweep(id);
     document.explain(&sweep.name, &sweep.spec).unwrap()
 }
 
@@ -81,7 +82,8 @@ fn workers_are_hardly_idle() {
         ..behaviour()
     };
     let mut world = World::new(settings(workers as usize, 1), behaviour);
-    let (submitted, sweep) = (world.now, world.submit(3 * workers, ""));
+    let submitted = world.now;
+    let sweep = world.submit(3 * workers, "");
     check_completes(&mut world, sweep);
     let totals = &world.totals;
     assert_eq!(totals.workers_max, workers as usize);
@@ -243,7 +245,8 @@ fn jobs_that_wait_count_with_all_their_slots() {
 
 #[test]
 fn the_time_limit_of_jobs_fails_no_trial() {
-    let (limit_ms, trial_ms) = (Some(10 * MINUTE), |_| 3 * HOUR);
+    let limit_ms = Some(10 * MINUTE);
+    let trial_ms = |_| 3 * HOUR;
     let mut world = World::new(
         settings(2, 1),
         Behaviour {

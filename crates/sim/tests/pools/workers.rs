@@ -34,18 +34,18 @@ impl Worker {
 impl World {
     /// It has the slots of the offer, and no GPU.
     pub fn start_worker(&mut self, name: &str) {
-        let (id, offer) = (WorkerId(self.job_of.len() as u64 + 1), &self.settings.offer);
+        let id = WorkerId(self.job_of.len() as u64 + 1);
+        let offer = &self.settings.offer;
         let mut labels = offer.labels.clone();
         labels.extend(
             [(JOB_LABEL, name), (PROGRAMS, "yes")]
                 .map(|(key, value)| (key.to_owned(), value.to_owned())),
         );
-        let (slots, left_ms) = (
-            offer.slots,
-            self.behaviour
-                .limit_ms
-                .map(|ms| ms - self.behaviour.boot_ms),
-        );
+        let slots = offer.slots;
+        let left_ms = self
+            .behaviour
+            .limit_ms
+            .map(|ms| ms - self.behaviour.boot_ms);
         let worker = Worker {
             info: WorkerInfo {
                 worker: id,
@@ -88,12 +88,11 @@ impl World {
     }
 
     pub fn connect(&mut self, name: &str) {
-        let (now, has_leader) = (self.now, self.leader.is_some());
+        let now = self.now;
+        let has_leader = self.leader.is_some();
         if let Some(worker) = self.worker(name).filter(|_| has_leader) {
-            let (info, status) = (
-                worker.info.clone(),
-                worker.with_time(now, worker.session.status()),
-            );
+            let info = worker.info.clone();
+            let status = worker.with_time(now, worker.session.status());
             self.inbox.push_back(Input::Connected {
                 info,
                 abilities: Abilities::ALL,
@@ -104,7 +103,8 @@ impl World {
     }
 
     pub fn run_worker(&mut self, name: &str) {
-        let (now, is_connected) = (self.now, self.leader.is_some());
+        let now = self.now;
+        let is_connected = self.leader.is_some();
         let Some(worker) = self.worker(name) else {
             return;
         };

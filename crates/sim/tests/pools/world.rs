@@ -154,7 +154,8 @@ impl World {
         );
         let spec = spec::check(text.as_bytes(), &[]).unwrap();
         let number = self.cluster.sweeps().count() as u64;
-        let (name, at) = (format!("s{number}"), WallMs(self.now));
+        let name = format!("s{number}");
+        let at = WallMs(self.now);
         self.apply(
             None,
             vec![Command::CreateSweep {
@@ -243,7 +244,8 @@ impl World {
             .filter(|job| job.state == JobState::Running)
             .count();
         self.totals.paid_ms += running as u64 * SECOND;
-        let (mut booted, mut queued) = (Vec::new(), 0);
+        let mut booted = Vec::new();
+        let mut queued = 0;
         for (name, job) in &mut self.jobs {
             match job.state {
                 JobState::Queued(_) if running < self.behaviour.nodes => {

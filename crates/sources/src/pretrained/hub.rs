@@ -221,7 +221,8 @@ impl Snapshot {
     /// Downloads a file without the cache.
     async fn copy(&self, name: &str) -> Result<PathBuf, Error> {
         let file = NamedTempFile::new().map_err(cannot_write(&std::env::temp_dir()))?;
-        let (mut server, path) = (self.server(name)?, file.path().to_owned());
+        let mut server = self.server(name)?;
+        let path = file.path().to_owned();
         let url = server.access.url.clone();
         let downloaded = server.download(&url, &path).await;
         downloaded.map_err(|failure| self.explain(failure, None))?;
@@ -263,7 +264,8 @@ impl Snapshot {
         let path = self.path(file);
         let blob = tag.map_or_else(|| path.clone(), |tag| self.cache.join("blobs").join(tag));
         if !has_digest(&blob) {
-            let (mut server, to) = (self.server(file)?, self.temporary_file()?);
+            let mut server = self.server(file)?;
+            let to = self.temporary_file()?;
             let url = server.access.url.clone();
             let downloaded = server.download(&url, to.path()).await;
             downloaded.map_err(|failure| self.explain(failure, None))?;
@@ -301,7 +303,8 @@ impl Snapshot {
                 "unset HF_HUB_OFFLINE and TRANSFORMERS_OFFLINE, or name a folder with the model in model.name",
             ));
         }
-        let (endpoint, commit) = (&self.settings.endpoint, escape(&self.commit));
+        let endpoint = &self.settings.endpoint;
+        let commit = escape(&self.commit);
         let url = format!("{endpoint}/{}/resolve/{commit}/{file}", self.name);
         let server = HttpServer::at(&url, self.settings.token.clone(), name, self.reporter);
         server.map_err(|failure| failure.context("HF_ENDPOINT or HF_TOKEN"))
@@ -324,7 +327,8 @@ impl Snapshot {
 
     /// - `code`: the hub's own name for the error.
     fn explain(&self, mut failure: Error, code: Option<&str>) -> Error {
-        let (name, first) = (&self.name, failure.hint.take());
+        let name = &self.name;
+        let first = failure.hint.take();
         let token = match self.settings.token {
             Some(_) => "check that your token is valid and may read it",
             None => "set HF_TOKEN",
@@ -384,8 +388,9 @@ fn keep(file: NamedTempFile, path: &Path) -> Result<(), Error> {
 }
 
 fn sha256(path: &Path) -> io::Result<String> {
-    let (mut file, mut digest, mut buffer) =
-        (File::open(path)?, Context::new(&SHA256), vec![0; 1 << 16]);
+    let mut file = File::open(path)?;
+    let mut digest = Context::new(&SHA256);
+    let mut buffer = vec![0; 1 << 16];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(hex(digest.finish().as_ref())),

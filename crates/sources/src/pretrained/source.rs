@@ -93,7 +93,9 @@ impl Source {
     async fn merged_shards(&self, index: &Path) -> Result<Vec<u8>, Error> {
         let Index { weight_map } = read_json(INDEX, index)?;
         let names: BTreeSet<&str> = weight_map.values().map(String::as_str).collect();
-        let (mut paths, mut shards, mut left) = (Vec::new(), Vec::new(), WEIGHTS_BYTES_MAX);
+        let mut paths = Vec::new();
+        let mut shards = Vec::new();
+        let mut left = WEIGHTS_BYTES_MAX;
         for name in names {
             check_name(name)?;
             let path = self.find(name).await?.ok_or_else(|| {

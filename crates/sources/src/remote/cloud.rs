@@ -27,7 +27,8 @@ pub async fn fetch(remote: &Remote, folder: &Path, reporter: Reporter) -> Result
     let pattern = path.as_str();
     // The part of the pattern before the first wildcard.
     let prefix = pattern.split(['*', '?', '[']).next().unwrap_or_default();
-    let (mut objects, mut denied) = (Vec::new(), None);
+    let mut objects = Vec::new();
+    let mut denied = None;
     if prefix == pattern && !pattern.is_empty() && !pattern.ends_with('/') {
         match store.head(&key(pattern)?).await {
             Ok(object) => objects.push(object),
@@ -63,7 +64,8 @@ pub async fn fetch(remote: &Remote, folder: &Path, reporter: Reporter) -> Result
     let total: u64 = objects.iter().map(|object| object.size).sum();
     let mut transfer = reporter.transfer(&format!("reading {source}"), "bytes");
     let all_files = folder.join("files");
-    let (mut done, mut last) = (0, PathBuf::new());
+    let mut done = 0;
+    let mut last = PathBuf::new();
     for object in &objects {
         // Folders such as year=2024 become columns.
         last = all_files.join(object.location.as_ref());

@@ -86,7 +86,8 @@ impl Remote {
 
     /// The query for the highest value of `cursor`.
     pub fn highest_value_query(&self, quote: char) -> Option<String> {
-        let (column, sql) = (self.cursor_column(quote)?, self.sql());
+        let column = self.cursor_column(quote)?;
+        let sql = self.sql();
         let query = format!("SELECT MAX({column}) FROM ({sql}) AS bonfire_rows");
         Some(query)
     }
@@ -105,7 +106,8 @@ impl Remote {
     ) -> Result<UpdateQuery, Error> {
         let sql = self.sql();
         let Some(column) = self.cursor_column(quote) else {
-            let (position, is_all) = (None, true);
+            let position = None;
+            let is_all = true;
             return Ok(UpdateQuery {
                 sql,
                 position,

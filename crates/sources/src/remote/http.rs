@@ -95,7 +95,8 @@ pub async fn fetch(remote: &Remote, folder: &Path, reporter: Reporter) -> Result
     if has_pages || remote.rows.is_some() {
         return pages::fetch(&mut server, remote, folder).await;
     }
-    let (part, url) = (folder.join("part"), server.access.url.clone());
+    let part = folder.join("part");
+    let url = server.access.url.clone();
     let headers = server.download(&url, &part).await?;
     let start = format::start(&part).map_err(cannot_write_rows)?;
     let path = folder.join(format::file_name(url.path(), &headers, &start));
@@ -162,7 +163,9 @@ impl Server {
     /// The server refuses the request or does not answer.
     pub async fn download(&mut self, url: &Url, to: &Path) -> Result<HeaderMap, Error> {
         let mut file = File::create(to).map_err(cannot_write_rows)?;
-        let (mut partial, mut most_bytes, mut attempts) = (Partial::default(), 0, 0);
+        let mut partial = Partial::default();
+        let mut most_bytes = 0;
+        let mut attempts = 0;
         loop {
             let (failure, asked) = match self.attempt(url, &mut file, &mut partial).await {
                 Ok(()) => return Ok(partial.headers),

@@ -38,8 +38,10 @@ pub async fn fetch(
     options: &FetchOptions,
 ) -> Result<Fetched, Error> {
     let stop = Stop(Arc::default());
-    let (stopped, remote) = (stop.0.clone(), remote.clone());
-    let (folder, options) = (folder.to_owned(), options.clone());
+    let stopped = stop.0.clone();
+    let remote = remote.clone();
+    let folder = folder.to_owned();
+    let options = options.clone();
     let read = tokio::task::spawn_blocking(move || {
         let (consumer, topic) = connect(&remote)?;
         let reader = TopicReader {
@@ -107,7 +109,8 @@ impl TopicReader<'_> {
                 _ => continue,
             };
             last_message = Instant::now();
-            let (partition, offset) = (message.partition(), message.offset().unsigned_abs());
+            let partition = message.partition();
+            let offset = message.offset().unsigned_abs();
             let Some(end) = unfinished.get(&partition).copied() else {
                 continue;
             };
@@ -148,7 +151,8 @@ impl TopicReader<'_> {
                 .consumer
                 .fetch_watermarks(&self.topic, partition, TIMEOUT);
             let (first, end) = watermarks.map_err(|e| self.refused(&e))?;
-            let (first, end) = (first.unsigned_abs(), end.unsigned_abs());
+            let first = first.unsigned_abs();
+            let end = end.unsigned_abs();
             let at = usize::try_from(partition).unwrap_or_default();
             let mut start = since.map_or(first, |position| position.next(at));
             if start > end {

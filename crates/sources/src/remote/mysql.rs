@@ -113,7 +113,8 @@ pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetche
     let mut transfer = options
         .reporter
         .transfer(&format!("reading {}", remote.display_name()), "rows");
-    let (mut block, mut count) = (empty(), 0);
+    let mut block = empty();
+    let mut count = 0;
     for row in rows.by_ref() {
         let values = row.map_err(refused)?.unwrap().into_iter().zip(&conversions);
         for ((_, cells), (value, conversion)) in block.iter_mut().zip(values) {

@@ -54,7 +54,8 @@ pub async fn fetch(
         return Err(Error::invalid(text).hint(hint));
     }
     let created = info.created.unix_timestamp_nanos().to_string();
-    let (first, last) = (info.state.first_sequence.max(1), info.state.last_sequence);
+    let first = info.state.first_sequence.max(1);
+    let last = info.state.last_sequence;
     let position = options
         .stream()
         .map(|position| (position.made == created, position.next(0)));
@@ -86,7 +87,8 @@ async fn read(
     range: std::ops::Range<u64>,
     messages: &mut Messages<'_>,
 ) -> Result<(), Error> {
-    let (mut next, mut attempts) = (range.start, 0);
+    let mut next = range.start;
+    let mut attempts = 0;
     while next < range.end {
         let start = next;
         match read_some(stream, subject, &mut next, range.end, messages).await {
@@ -198,10 +200,8 @@ fn parse_address(remote: &Remote) -> Result<(String, String, String), Error> {
 
 async fn connect(remote: &Remote, servers: &str) -> Result<Context, Error> {
     let mut options = login(remote)?.name("bonfire").connection_timeout(TIMEOUT);
-    let (authority, identity) = (
-        variable(AUTHORITY),
-        variable(CERTIFICATE).zip(variable(KEY)),
-    );
+    let authority = variable(AUTHORITY);
+    let identity = variable(CERTIFICATE).zip(variable(KEY));
     if servers.starts_with("tls:") || authority.is_some() || identity.is_some() {
         let trust = authority.map_or_else(|| Ok(Trust::system()), |f| Trust::file(f.as_ref()));
         let trust = trust.map_err(|e| Error::from(e).context(AUTHORITY))?;

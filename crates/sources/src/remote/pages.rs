@@ -48,14 +48,17 @@ pub enum Pages {
 /// # Errors
 /// The server refuses a request, a response has no rows, pages repeat, or there are rows to which `pages` does not lead.
 pub async fn fetch(server: &mut Server, remote: &Remote, folder: &Path) -> Result<PathBuf, Error> {
-    let (page, path) = (folder.join("page"), folder.join("rows.jsonl"));
+    let page = folder.join("page");
+    let path = folder.join("rows.jsonl");
     let mut file = BufWriter::new(File::create(&path).map_err(cannot_write_rows)?);
-    let (first, name) = (server.access.url.clone(), remote.display_name());
+    let first = server.access.url.clone();
+    let name = remote.display_name();
     let in_source = |failure: Error| failure.context(&name);
     let mut progress = Progress::start(remote.pages.as_ref(), &first);
     let is_numbered = matches!(remote.pages, Some(Pages::Page(_) | Pages::Offset(_)));
     let mut rows_path = remote.rows.clone();
-    let (mut previous, mut signs) = (Vec::new(), Signs::default());
+    let mut previous = Vec::new();
+    let mut signs = Signs::default();
     loop {
         let headers = match server.download(&progress.url, &page).await {
             // Some servers have no empty page after the last one.

@@ -211,7 +211,8 @@ async fn copy(
     let mut rows = pin!(rows.map_err(|e| refused(remote, &e))?);
     let mut file = BufWriter::new(File::create(path).map_err(cannot_write_rows)?);
     let mut transfer = reporter.transfer(&format!("reading {}", remote.display_name()), "bytes");
-    let (mut done, mut messages) = (0, 0u64);
+    let mut done = 0;
+    let mut messages = 0u64;
     while let Some(part) = rows.next().await {
         let part = part.map_err(|e| refused(remote, &e))?;
         file.write_all(&part).map_err(cannot_write_rows)?;
@@ -250,7 +251,8 @@ mod tests {
         let position = |next| Some(TablePosition { next, first: 100 });
         for base in [1_000, XID_COUNT - 5, 3 * XID_COUNT - 1] {
             // Transaction 3 is open during the first read, and 5 is the next one. So the second read starts with 3.
-            let (open, end) = (base + 3, base + 5);
+            let open = base + 3;
+            let end = base + 5;
             let first: Vec<u64> = (0..5)
                 .filter(|row| holds(None, open, end, base + row))
                 .collect();

@@ -125,7 +125,8 @@ impl Source for Prefix {
         let mut objects = self.store.list(Some(&prefix));
         // Consoles and Hadoop mark folders with empty objects, which look like files here. Those of empty folders are not found when
         // they are read.
-        let (mut empty, mut folders) = (Vec::new(), HashSet::<String>::new());
+        let mut empty = Vec::new();
+        let mut folders = HashSet::<String>::new();
         while let Some(object) = self.wait(objects.next())? {
             let object = object.map_err(|error| self.failed("", &error))?;
             let key: &str = object.location.as_ref();
@@ -153,7 +154,8 @@ impl Source for Prefix {
     }
 
     fn read(&self, file: &Listed, offset: u64, buffer: &mut [u8]) -> Result<bool, DataError> {
-        let (path, length) = (file.path.as_str(), buffer.len() as u64);
+        let path = file.path.as_str();
+        let length = buffer.len() as u64;
         let is_unchanged = || Ok(self.find(path)?.as_ref() == Some(file));
         if length == 0 {
             return is_unchanged();

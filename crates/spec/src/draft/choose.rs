@@ -280,7 +280,8 @@ fn choose_task(label: &Column, rows: Rows) -> (Task, String) {
             && !label.top.iter().any(is_rare);
         if !are_classes {
             let number = |x: Option<f64>| x.unwrap_or_default();
-            let (min, max) = (number(label.min), number(label.max));
+            let min = number(label.min);
+            let max = number(label.max);
             return (
                 Task::Regression,
                 format!("predicts a number, here from {min} to {max}"),

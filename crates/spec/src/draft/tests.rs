@@ -77,7 +77,8 @@ fn check_label(columns: &[Column], label: &str, task: Task) {
 
 #[test]
 fn the_label_is_found_by_its_name_or_position() {
-    let (a, b) = (number("a"), classes("kind", 3));
+    let a = number("a");
+    let b = classes("kind", 3);
     check_label(&[a.clone(), b.clone()], "kind", Task::Classification);
     check_label(&[b.clone(), a.clone()], "a", Task::Regression);
     check_label(
@@ -140,7 +141,8 @@ fn check_dropped(columns: &[Column], expected: &[&str]) -> String {
 
 #[test]
 fn unusable_columns_are_dropped() {
-    let (a, y) = (number("a"), classes("y", 2));
+    let a = number("a");
+    let y = classes("y", 2);
     let row = Column {
         max: Some(ROWS as f64 - 1.0),
         ..column("row", ColumnKind::Numeric, ROWS)

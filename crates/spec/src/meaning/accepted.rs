@@ -91,7 +91,8 @@ impl TimeUnit {
 
     /// A multiplier and a divisor that convert into another unit. Both are whole numbers, so that whole days stay exact.
     fn factors(self, to: TimeUnit) -> (f64, f64) {
-        let (from, to) = (self.per_day(), to.per_day());
+        let from = self.per_day();
+        let to = to.per_day();
         ((to / from).max(1.0), (from / to).max(1.0))
     }
 

@@ -69,7 +69,8 @@ impl Tally {
 
     /// Notes for the user, one sentence each. Usually there are none.
     pub fn notes(&self, accepted: &Accepted) -> Vec<String> {
-        let (rows, values) = (self.rows, self.rows - self.missing);
+        let rows = self.rows;
+        let values = self.rows - self.missing;
         let mut notes = Vec::new();
         if let Some(example) = &self.unknown_example {
             notes.push(format!(

@@ -157,7 +157,8 @@ impl ConfigFiles {
     }
 
     fn tokens(&self, family: Family) -> Result<TextEmbeddings, String> {
-        let (config, sentences) = (self.file(CONFIG), sentences::read(self)?);
+        let config = self.file(CONFIG);
+        let sentences = sentences::read(self)?;
         Ok(TextEmbeddings {
             vocabulary: config.get("vocab_size", None)?,
             positions: config.get("max_position_embeddings", Some(512))?,
@@ -225,7 +226,8 @@ fn timm_resnet(name: &str, config: Settings<'_>) -> Result<Resnet, String> {
         "resnet152" => ([3, 8, 36, 3], true),
         _ => return Err(format!("it is timm's {}", excerpt(name))),
     };
-    let (arguments, images) = (config.group("model_args"), config.group("pretrained_cfg"));
+    let arguments = config.group("model_args");
+    let images = config.group("pretrained_cfg");
     let mut keys = arguments
         .values
         .as_object()
@@ -285,7 +287,8 @@ impl<'a> Settings<'a> {
 
     /// Checks a setting of which only the default is supported.
     pub fn expect(self, key: &str, default: impl Into<Value>) -> Result<(), String> {
-        let (value, default): (_, Value) = (&self.values[key], default.into());
+        let value = &self.values[key];
+        let default: Value = default.into();
         match value.is_null() || *value == default {
             true => Ok(()),
             false => Err(self.unsupported(key)),

@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_size_means_what_it_means_to_its_processor() {
-        let (cropped, stretched) = (Resizing::Transformers, Resizing::Stretched);
+        let cropped = Resizing::Transformers;
+        let stretched = Resizing::Stretched;
         for (usual, settings, expected) in [
             ("ViT", json!({ "size": 64 }), (64, 1.0, stretched)),
             (

@@ -62,7 +62,8 @@ pub(super) fn macro_f1(classes: &[ClassTotals]) -> f64 {
 /// The share of all pairs of a positive and a negative row in which the positive one has the higher score. A tie counts half.
 pub(super) fn roc_auc(class: &RankedClass) -> f64 {
     let positives: f64 = class.levels.iter().map(|level| level.positives).sum();
-    let (mut above, mut wrong_pairs) = (0.0, 0.0);
+    let mut above = 0.0;
+    let mut wrong_pairs = 0.0;
     for level in class.levels.iter().rev() {
         above += level.negatives_above;
         wrong_pairs += level.positives * (above + level.negatives / 2.0);
@@ -73,7 +74,9 @@ pub(super) fn roc_auc(class: &RankedClass) -> f64 {
 
 /// The mean precision over all positive rows: the share of positive rows among all rows with at least the same score.
 pub(super) fn average_precision(class: &RankedClass) -> f64 {
-    let (mut positives, mut negatives, mut sum) = (0.0, 0.0, 0.0);
+    let mut positives = 0.0;
+    let mut negatives = 0.0;
+    let mut sum = 0.0;
     for level in class.levels.iter().rev() {
         positives += level.positives;
         negatives += level.negatives_above + level.negatives;

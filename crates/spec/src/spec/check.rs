@@ -39,7 +39,8 @@ pub fn check(text: &[u8], overrides: &[(String, String)]) -> Result<Spec, Vec<Pr
 }
 
 fn read(root: &Node, sink: &mut Sink) -> Spec {
-    let (model, task) = (read_model(root), read_task(root));
+    let model = read_model(root);
+    let task = read_task(root);
     let mut spec = defaults::spec(model.clone().unwrap_or(super::ModelSpec::Linear), task);
     if !follows_this_schema(root, sink) {
         return spec;
@@ -236,7 +237,8 @@ fn find_other_kind(root: &Node, path: &str, group: &str, at: super::problem::Pos
         .collect();
     let key = path.rsplit('.').next().unwrap_or(path);
     let hint = suggest::hint(key, keys.iter().copied());
-    let (kind, keys) = (&kinds[0], keys.join(", "));
+    let kind = &kinds[0];
+    let keys = keys.join(", ");
     let keys = if keys.is_empty() {
         "no fields".into()
     } else {

@@ -267,7 +267,8 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
             "only your own programs can use several slots; built-in models use one".to_owned();
         push(&["resources.slots"], message);
     }
-    let (workers, shards) = (spec.resources.workers, spec.virtual_shards());
+    let workers = spec.resources.workers;
+    let shards = spec.virtual_shards();
     if spec.resources.min_workers() != workers && !is_program && spec.data.is_none() {
         let message = "must be a single number for the noop model";
         push(&["resources.workers"], message.to_owned());

@@ -21,7 +21,8 @@ pub struct SpecText {
 impl SpecText {
     /// `None` if [`super::check`] refuses the text.
     pub fn of(text: &[u8], overrides: &[(String, String)]) -> Option<SpecText> {
-        let (mut root, mut sink) = (tree::parse(text).ok()?, Sink::default());
+        let mut root = tree::parse(text).ok()?;
+        let mut sink = Sink::default();
         dots::expand(SWEEP, &mut root, &mut sink);
         overrides::apply(&mut root, overrides, &mut sink);
         sink.is_empty().then_some(SpecText { root })
@@ -103,8 +104,10 @@ impl SpecText {
         if parameter_names(&stored) != parameter_names(spec) {
             return None;
         }
-        let (mut wanted, mut edits) = (spec.clone(), Vec::new());
-        let (old, new) = (stored.search.as_ref()?, wanted.search.as_mut()?);
+        let mut wanted = spec.clone();
+        let mut edits = Vec::new();
+        let old = stored.search.as_ref()?;
+        let new = wanted.search.as_mut()?;
         for parameter in new.space.parameters() {
             if !old.space.parameters().contains(parameter) {
                 let path = format!("search.parameters.{}", parameter.name);

@@ -154,7 +154,8 @@ fn editable(spec: &Spec, overrides: &[(String, String)]) -> Json {
 
 /// With other parameters, no earlier trial would be a point of the search space.
 fn check_same_parameters(old: &Spec, new: &Spec) -> Result<(), Problem> {
-    let (old, new) = (parameter_names(old), parameter_names(new));
+    let old = parameter_names(old);
+    let new = parameter_names(new);
     let Some(name) = new.symmetric_difference(&old).next() else {
         return Ok(());
     };

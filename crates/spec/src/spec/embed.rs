@@ -37,10 +37,12 @@ impl Embedding {
 
     /// `data.image` and `data.text` for that model. Neither, as long as the network is unknown.
     pub fn input(&self, column: &str) -> (Option<ImageColumn>, Option<TextColumn>) {
-        let (column, network) = (column.to_owned(), self.network.as_ref());
+        let column = column.to_owned();
+        let network = self.network.as_ref();
         match network.map(|network| network.architecture.input()) {
             Some(NetworkInput::Images(_)) => {
-                let (shape, size) = ([0; 3], self.size);
+                let shape = [0; 3];
+                let size = self.size;
                 let image = ImageColumn {
                     column,
                     shape,

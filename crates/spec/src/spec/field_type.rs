@@ -231,7 +231,8 @@ impl FieldType {
             (FieldType::List { min, max, .. }, Content::List(items))
                 if !(*min..=*max).contains(&items.len()) =>
             {
-                let (expected, found) = (self.expected(), items.len());
+                let expected = self.expected();
+                let found = items.len();
                 Err(format!("expected {expected}, found a list of {found}"))
             }
             (FieldType::List { of, .. }, Content::List(items)) => {

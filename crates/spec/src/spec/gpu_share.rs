@@ -31,7 +31,8 @@ impl Resources {
 /// Warns if fewer trials share a GPU than the spec suggests, or if it asks for the memory of a GPU that it does not get.
 pub(super) fn warning(spec: &Spec) -> Option<Problem> {
     let resources = &spec.resources;
-    let (gpu, percent) = (resources.gpu, resources.gpu_percent());
+    let gpu = resources.gpu;
+    let percent = resources.gpu_percent();
     if gpu == 0.0 {
         let message = "has no effect without a GPU: set resources.gpu";
         let problem = Problem::at_path("resources.gpu_memory", message);
@@ -49,7 +50,8 @@ pub(super) fn warning(spec: &Spec) -> Option<Problem> {
 /// Warns if the processes of one trial may get the same GPU. That only works for programs that are written for it.
 pub(super) fn group_warning(spec: &Spec) -> Option<Problem> {
     let resources = &spec.resources;
-    let (gpu, workers) = (resources.gpu, resources.workers);
+    let gpu = resources.gpu;
+    let workers = resources.workers;
     let fit_together = gpu > 0.0 && resources.gpu_percent() <= 50;
     (workers > 1 && fit_together).then(|| {
         let message = format!(
@@ -108,7 +110,8 @@ mod tests {
         ] {
             let text = text(0.0).replace("gpu: 0", resources);
             let spec = check(text.as_bytes(), &[]).unwrap();
-            let (group, numbers) = (group_warning(&spec), numbers_warning(&spec));
+            let group = group_warning(&spec);
+            let numbers = numbers_warning(&spec);
             assert_eq!((group.is_some(), numbers.is_some()), expected, "{text}");
             let is_stored = spec.canonical().contains("gpu_numbers");
             assert_eq!(is_stored, resources.contains("gpu_numbers"));

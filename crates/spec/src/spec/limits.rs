@@ -121,7 +121,8 @@ impl Limits {
         if let Some(search) = &mut raised.search {
             let limit = &mut search.limit;
             if let Some(trials) = self.trials {
-                let (old, new) = (limit.trials.map(u64::from), trials.map(u64::from));
+                let old = limit.trials.map(u64::from);
+                let new = trials.map(u64::from);
                 check("search.limit.trials", old, new);
                 limit.trials = trials;
             }
@@ -182,7 +183,8 @@ mod tests {
     /// - `error`: a part of the expected error.
     #[track_caller]
     fn check(old: (u32, &str), new: (u32, &str), error: Option<&str>) {
-        let (old, new) = (spec(old.0, old.1), spec(new.0, new.1));
+        let old = spec(old.0, old.1);
+        let new = spec(new.0, new.1);
         let found = Limits::between(&old, &new).raise(&old);
         match error {
             None => assert_eq!(found, Ok(new)),

@@ -28,7 +28,8 @@ fn find(root: &Node, path: &str) -> Option<Pos> {
             .filter_map(|key| key.split('[').next())
             .collect(),
     };
-    let (mut node, mut found) = (root, None);
+    let mut node = root;
+    let mut found = None;
     for key in keys {
         let Some(entry) = node.get(key) else {
             break;

@@ -250,7 +250,8 @@ impl ModelSpec {
                 layers
             }
             (ModelSpec::Transformer { layers, width, .. }, InputShape::Bytes { context }) => {
-                let (count, context) = (u64::from(*layers), u64::from(*context));
+                let count = u64::from(*layers);
+                let context = u64::from(*context);
                 let width = u64::from(*width);
                 let width_x4 = width.saturating_mul(4);
                 let output_positions = if outputs == u64::from(VOCABULARY) {

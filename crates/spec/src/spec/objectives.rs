@@ -102,7 +102,8 @@ pub(super) fn read(root: &Node, spec: &mut Spec, sink: &mut Sink) {
 
 /// A metric with its goal, which is optional for known metrics.
 fn read_one(item: &Node, path: &str, spec: &Spec, sink: &mut Sink) -> Option<Objective> {
-    let (mut metric, mut goal) = (None, None);
+    let mut metric = None;
+    let mut goal = None;
     for Entry { key, at, value } in item.entries() {
         let path = format!("{path}.{key}");
         let Content::Scalar(_, text) = &value.content else {

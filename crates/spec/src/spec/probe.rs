@@ -85,7 +85,8 @@ fn try_pair(
             |paths: &[&str]| paths.contains(&a.name.as_str()) && paths.contains(&b.name.as_str());
         if let Some(message) = find_problem(base, &assignment, reported, both) {
             let path = format!("search.parameters.{}", a.name);
-            let (x, y) = (space::value_text(&x), space::value_text(&y));
+            let x = space::value_text(&x);
+            let y = space::value_text(&y);
             let message = format!(
                 "{} = {x} and {} = {y} cannot be combined: {message}",
                 a.name, b.name
@@ -118,7 +119,8 @@ fn find_problem(
 fn missing_condition(name: &str) -> Option<String> {
     let (path, _) = field::split_index(name)?;
     let field = field::at(path).find(|field| !field.kinds.is_empty())?;
-    let (group, kinds) = (field.group(), field.kinds.join(", "));
+    let group = field.group();
+    let kinds = field.kinds.join(", ");
     let values = if field.kinds.len() == 1 {
         kinds.clone()
     } else {

@@ -204,7 +204,8 @@ fn row(field: &Field, defaults: &[DefaultValue]) -> String {
 }
 
 fn page() -> String {
-    let (examples, other_kinds) = (examples(), examples_of_other_kinds());
+    let examples = examples();
+    let other_kinds = examples_of_other_kinds();
     let top = |field: &Field| {
         let top = field.path.split('.').next().unwrap_or_default();
         if SWEEP.is_group(top) { top } else { "" }

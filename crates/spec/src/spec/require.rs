@@ -157,7 +157,8 @@ fn read_points(
     for (i, item) in items(root, START).iter().enumerate() {
         let mut point = Assignment::new();
         for entry in item.entries() {
-            let (name, path) = (entry.key.as_str(), format!("{START}[{i}].{}", entry.key));
+            let name = entry.key.as_str();
+            let path = format!("{START}[{i}].{}", entry.key);
             let Some(ty) = types.get(name) else {
                 let names = space.parameters().iter().map(|p| p.name.as_str());
                 let hint = suggest::hint(name, names);

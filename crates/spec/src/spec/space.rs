@@ -272,8 +272,11 @@ fn read_min_max(
         let path = format!("{path}.{}", entry.key);
         number.read(&entry.value, &path, sink)
     };
-    let (min, max) = (read(min), read(max)); // first both, so that the problems of both are reported
-    let (min, max, log) = (min?, max?, log?);
+    let min = read(min);
+    let max = read(max); // first both, so that the problems of both are reported
+    let min = min?;
+    let max = max?;
+    let log = log?;
     let range = match number {
         FieldType::Int { .. } => Range::Integer {
             min: min.as_i64()?,

@@ -116,7 +116,8 @@ impl<'a> Torchrun<'a> {
 
     /// The options that do not fit a spec, each with the reason.
     fn conflicts(&self, spec: &Spec) -> Vec<(&LaunchOption<'a>, String)> {
-        let (workers, gpus) = (spec.resources.workers, spec.resources.gpu);
+        let workers = spec.resources.workers;
+        let gpus = spec.resources.gpu;
         let mut found = Vec::new();
         let mut refuse = |name: &str, is_wrong: &dyn Fn(&str) -> bool, why: &str| {
             let option = self

@@ -327,7 +327,8 @@ impl Builder {
                 let Some((node, size)) = self.anchors.get(&id) else {
                     return Err(Problem::new(at, "", "an alias inside its own anchor"));
                 };
-                let (node, size) = (node.clone(), *size);
+                let node = node.clone();
+                let size = *size;
                 self.count(at, size)?;
                 if self.unfinished.len() + depth(&node) > DEPTH_MAX {
                     return Err(too_deep(at));

@@ -134,7 +134,8 @@ pub fn feature_columns<'a>(data: &DataSpec, columns: &'a [Column]) -> Vec<&'a Co
         (None, Some(text)) => Some(&text.column),
         (None, None) => None,
     };
-    let (features, drop) = (Patterns::new(&data.features), Patterns::new(&data.drop));
+    let features = Patterns::new(&data.features);
+    let drop = Patterns::new(&data.drop);
     let is_feature = |column: &&Column| match input_column {
         Some(name) => column.name == *name,
         None => {
@@ -230,7 +231,8 @@ impl<'a> Checker<'a> {
                 && column.kind != *kind
             {
                 // The spec sets the kinds of columns when files are imported. It cannot change those of an existing dataset version.
-                let (found, kind) = (column.kind.name(), kind.name());
+                let found = column.kind.name();
+                let kind = kind.name();
                 let message = format!(
                     "the column is {found} in this dataset version; remove this, or add the data again with bonfire dataset add --type {name}={kind}"
                 );

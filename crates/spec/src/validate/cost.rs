@@ -131,7 +131,9 @@ impl Epoch {
                 seconds: NOOP_SECONDS + sleep as f64 / 1e3,
             });
         }
-        let (data, task, size) = (trial.data.as_ref()?, trial.task?, size?);
+        let data = trial.data.as_ref()?;
+        let task = trial.task?;
+        let size = size?;
         let all_samples = match (task, &data.text) {
             (Task::LanguageModel, Some(text)) => size.bytes / u64::from(text.context.max(1)),
             _ => size.rows,

@@ -18,10 +18,8 @@ impl Checker<'_> {
             }
             self.check_missing("data.missing", data, &column);
             // The limits of the network are those of a model that reads only this column.
-            let (model, mut alone) = (
-                ModelSpec::Pretrained(embedding.as_model()),
-                Checker::new(self.columns),
-            );
+            let model = ModelSpec::Pretrained(embedding.as_model());
+            let mut alone = Checker::new(self.columns);
             let data = &DataSpec {
                 missing: Missing::Fill,
                 ..data.clone()
@@ -41,7 +39,8 @@ impl Checker<'_> {
 
 /// Why the network cannot read the column.
 fn problem(column: &Column, embedding: &Embedding, rows: Rows) -> Option<String> {
-    let (name, has_images) = (&column.name, column.has_encoded_images());
+    let name = &column.name;
+    let has_images = column.has_encoded_images();
     let (image, text) = embedding.input(name);
     let network = embedding.as_model().short_name().to_owned();
     Some(match column.kind {

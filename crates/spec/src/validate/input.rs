@@ -20,7 +20,8 @@ pub(super) fn complete_input(model: &ModelSpec, data: &mut DataSpec, columns: &[
         let mut used = columns.iter().filter(is_used);
         used.next().filter(|_| used.next().is_none())
     };
-    let (images, texts) = (only(ColumnKind::Image), only(ColumnKind::Text));
+    let images = only(ColumnKind::Image);
+    let texts = only(ColumnKind::Text);
     let exists = |name: &str| columns.iter().any(|column| column.name == name);
     let has_images = data.image.is_some() || images.is_some_and(Column::has_encoded_images);
     let input = match model.input() {

@@ -91,7 +91,8 @@ fn estimate(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Memory> {
 /// `None` on the CPU, and before the network's files are read. `tests/soak/gpu/test_memory.py` compares the result with a trial's allocations.
 fn estimate_pretrained(spec: &Spec, outputs: u64) -> Option<Memory> {
     let network = spec.model.network().filter(|_| spec.resources.gpu > 0.0)?;
-    let (data, is_head) = (spec.data.as_ref()?, spec.model.is_head());
+    let data = spec.data.as_ref()?;
+    let is_head = spec.model.is_head();
     let precision = match is_head {
         true => network.precision(),
         false => spec.train.precision,

@@ -234,7 +234,8 @@ mod tests {
 
     #[test]
     fn a_few_row_numbers_may_be_missing() {
-        let (nulls, distinct) = (2, Some(98));
+        let nulls = 2;
+        let distinct = Some(98);
         let numbers = Column {
             nulls,
             distinct,

@@ -107,14 +107,16 @@ pub fn validate_prepared(
 /// batch before.
 pub fn batches_per_epoch(spec: &Spec, rows: u64) -> u64 {
     let batch = spec.data.as_ref().map_or(1, |data| data.batch.max(1));
-    let (full, rest) = (rows / u64::from(batch), rows % u64::from(batch));
+    let full = rows / u64::from(batch);
+    let rest = rows % u64::from(batch);
     let is_added = rest < spec.last_batch_min() && full > 0;
     full + u64::from(rest > 0 && !is_added)
 }
 
 /// The problem with the batches of a spec, for this number of training rows.
 pub(super) fn batch_problem(spec: &Spec, rows: u64) -> Option<Problem> {
-    let (batch, shards) = (spec.data.as_ref()?.batch, spec.virtual_shards());
+    let batch = spec.data.as_ref()?.batch;
+    let shards = spec.virtual_shards();
     if batch < shards {
         let message = format!("{batch} is below train.virtual_shards {shards}");
         return Some(Problem::at_path("data.batch", message));

@@ -39,7 +39,8 @@ pub(super) fn search_problems(
     let Some(search) = &spec.search else {
         return Vec::new();
     };
-    let (space, require) = (&search.space, &search.require);
+    let space = &search.space;
+    let require = &search.require;
     let mut reported: BTreeSet<String> = known
         .iter()
         .map(|problem| problem.message.clone())
@@ -116,7 +117,8 @@ fn problem_of_value(parameter: &Parameter, value: &Value, problem: &Problem) -> 
         true => String::new(),
         false => format!("{}: ", problem.path),
     };
-    let (value, message) = (value_text(value), &problem.message);
+    let value = value_text(value);
+    let message = &problem.message;
     let message = format!("{value} does not fit the data: {field}{message}");
     Problem::at_path(format!("search.parameters.{name}"), message)
 }

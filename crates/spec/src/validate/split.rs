@@ -62,7 +62,8 @@ impl Checker<'_> {
     }
 
     fn check_split_column(&mut self, data: &DataSpec, column: &Column, rows: Rows) {
-        let (name, unit) = (&column.name, data.split.by.name());
+        let name = &column.name;
+        let unit = data.split.by.name();
         if column.kind == ColumnKind::Image {
             self.push(
                 COLUMN,

@@ -30,10 +30,8 @@ pub fn unused_notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String>
         .as_ref()
         .map(|image| ("data.image", &image.column));
     let input = image.or(data.text.as_ref().map(|text| ("data.text", &text.column)));
-    let (listed, dropped) = (
-        Patterns::new(&written.features),
-        Patterns::new(&written.drop),
-    );
+    let listed = Patterns::new(&written.features);
+    let dropped = Patterns::new(&written.drop);
     let why = |name: &str| match input {
         _ if dropped.matches(name) => Some("is in data.drop".to_owned()),
         Some((key, only)) if listed.matches(name) => Some(format!(

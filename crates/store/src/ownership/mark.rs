@@ -136,7 +136,8 @@ mod tests {
         assert!(own.is_running());
         assert_eq!(Mark::parse(own.text(7).as_bytes()), Some(own.clone()));
         assert_eq!(decide(&own, &own, true), Verdict::Free);
-        let (here, namespace) = (&*own.boot, own.namespace);
+        let here = &*own.boot;
+        let namespace = own.namespace;
         for (case, boot, namespace, lock, is_running, expected) in [
             ("crash", here, namespace, (1, 1), false, Verdict::Free),
             ("container", here, 1, (1, 1), true, Verdict::Free),

@@ -93,7 +93,8 @@ impl<T> Inner<T> {
 
     /// The credentials if they are valid, and whether it is time to renew them.
     fn valid(&self) -> Option<(Arc<T>, bool)> {
-        let (now, held) = (SystemTime::now(), self.held());
+        let now = SystemTime::now();
+        let held = self.held();
         let Held {
             credential,
             schedule,
@@ -105,7 +106,8 @@ impl<T> Inner<T> {
 
     async fn renew(self: Arc<Self>, _turn: OwnedMutexGuard<()>) -> Result<Arc<T>, Problem> {
         let fetched = self.source.fetch().await;
-        let (now, mut held) = (SystemTime::now(), self.held());
+        let now = SystemTime::now();
+        let mut held = self.held();
         if fetched.is_err()
             && let Some(schedule) = held.as_mut().and_then(|held| held.schedule.as_mut())
         {
@@ -125,7 +127,8 @@ impl<T: Send + Sync + 'static> CredentialProvider for Renewed<T> {
     type Credential = T;
 
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
-        let (inner, turn) = (Arc::clone(&self.0), Arc::clone(&self.0.turn));
+        let inner = Arc::clone(&self.0);
+        let turn = Arc::clone(&self.0.turn);
         if let Some((credential, is_due)) = inner.valid() {
             if is_due && let Ok(turn) = turn.try_lock_owned() {
                 tokio::spawn(async move {

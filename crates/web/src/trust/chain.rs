@@ -168,7 +168,8 @@ impl Rules<'_> {
         let intermediates = path.intermediate_certificates();
         let intermediates = intermediates.map(|certificate| Certificate::parse(&certificate.der()));
         let intermediates = intermediates.collect::<Result<Vec<_>, _>>()?;
-        let (mut signed, mut below) = (server, 0);
+        let mut signed = server;
+        let mut below = 0;
         for authority in intermediates.iter().chain(last) {
             require(signed.names_as_issuer(authority), Refusal::UNTRUSTED)?;
             self.check_authority(authority, below)?;

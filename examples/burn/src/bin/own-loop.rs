@@ -23,7 +23,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     device.seed(trial.seed());
 
     let mut model = bonfire_burn::synchronize(settings.model.init(&device), &mut group)?;
-    let (mut optimizer, mut done) = (settings.optimizer.init(), Done::new(0, 0));
+    let mut optimizer = settings.optimizer.init();
+    let mut done = Done::new(0, 0);
     if let Some(folder) = trial.resume() {
         model = model.try_load_file(folder.join("model.bpk"))?;
         optimizer = optimizer.load(folder.join("optimizer.bpk"))?;
@@ -35,7 +36,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         valid.get_many((0..valid.len()).collect())?,
         &shapes::device(),
     );
-    let (rows, epochs) = (train.len(), trial.epochs().unwrap_or(settings.epochs));
+    let rows = train.len();
+    let epochs = trial.epochs().unwrap_or(settings.epochs);
     let order = Order::new(rows, settings.batch_size).shuffle(42);
     for epoch in done.rows / rows..epochs {
         for batch in order.batches(trial, epoch, done.rows % rows)? {

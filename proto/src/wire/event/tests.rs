@@ -61,7 +61,8 @@ fn events_round_trip() {
         bytes: 3,
     };
     let files = vec![("runs/last.pt".to_owned(), blob)];
-    let (large, notes) = (vec!["runs/last.pt".to_owned()], vec!["note".to_owned()]);
+    let large = vec!["runs/last.pt".to_owned()];
+    let notes = vec!["note".to_owned()];
     check_round_trip(WorkerEvent::kept(ID, files.clone(), large, notes));
     check_round_trip(WorkerEvent::Kept { id: ID, files });
     let replaces = Some(3..=u64::MAX);
@@ -73,7 +74,9 @@ fn events_round_trip() {
         replaces,
     ));
     let digest = "sha256:1f".to_owned();
-    let (id, topic, text) = (ID, "a".to_owned(), "b".to_owned());
+    let id = ID;
+    let topic = "a".to_owned();
+    let text = "b".to_owned();
     check_round_trip(WorkerEvent::Warned { id, topic, text });
     let from_zero = false;
     check_round_trip(WorkerEvent::CountsEpochs { id, from_zero });

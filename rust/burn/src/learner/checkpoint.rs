@@ -127,7 +127,8 @@ fn with_ids(file: &Path, ids: &HashMap<u64, u64>) -> Result<Bytes, Failure> {
         id.map_or_else(|| name.to_owned(), |id| format!("{id}{rest}"))
     };
     let reader = Reader::from_file(file)?;
-    let (scalars, metadata) = (reader.scalars().clone(), reader.metadata().clone());
+    let scalars = reader.scalars().clone();
+    let metadata = reader.metadata().clone();
     let mut tensors = reader.into_tensors()?;
     for tensor in &mut tensors {
         tensor.name = rename(&tensor.name);

@@ -89,7 +89,8 @@ impl<'a, M: LearnerModel> Training<'a, M> {
                 folder.display()
             ))
         })?;
-        let (old, new) = (state.virtual_shards, self.trial.virtual_shards());
+        let old = state.virtual_shards;
+        let new = self.trial.virtual_shards();
         if old != new {
             let text = format!(
                 "the training continues with {new} virtual shards instead of {old}, so its weights will differ from those of an undisturbed one: set train.virtual_shards to the most workers that a trial may get"

@@ -44,10 +44,8 @@ pub struct Training<'a, M: LearnerModel> {
 
 impl<M: LearnerModel> Training<'_, M> {
     pub fn run(mut self, train: &TrainLoader<M>, valid: &ValidLoader<M>) -> Result<End> {
-        let (train, valid) = (
-            train.to_device(&self.device),
-            valid.to_device(&self.device.clone().inner()),
-        );
+        let train = train.to_device(&self.device);
+        let valid = valid.to_device(&self.device.clone().inner());
         let rows = train.num_items();
         if rows == 0 {
             return Err(Error::new("the dataset for training is empty"));
@@ -95,7 +93,8 @@ impl<M: LearnerModel> Training<'_, M> {
 
     /// Returns `None` after the last batch.
     fn train_epoch(&mut self, loader: &TrainLoader<M>) -> Result<Option<End>> {
-        let (epoch, rows) = (self.state.epochs + 1, loader.num_items());
+        let epoch = self.state.epochs + 1;
+        let rows = loader.num_items();
         let request = Request {
             epoch,
             rows_done: Some(self.state.rows_done),
@@ -125,10 +124,8 @@ impl<M: LearnerModel> Training<'_, M> {
             epoch_number: epoch,
             total_items: rows,
         })?;
-        let (mut steps, mut end) = (
-            batches.chunks(self.components.grad_accumulation.unwrap_or(1)),
-            None,
-        );
+        let mut steps = batches.chunks(self.components.grad_accumulation.unwrap_or(1));
+        let mut end = None;
         while end.is_none()
             && let Some(step) = steps.next()
         {
@@ -154,7 +151,8 @@ impl<M: LearnerModel> Training<'_, M> {
     ) -> Result<()> {
         let mut accumulated = GradientsAccumulator::new();
         for (number, batch) in (1..).zip(batches) {
-            let (model, mut outputs) = (self.learner.model(), Vec::new());
+            let model = self.learner.model();
+            let mut outputs = Vec::new();
             let gradients = crate::gradients(&model, &mut self.group, batch, |shard| {
                 let input = inputs
                     .next()
@@ -205,7 +203,8 @@ impl<M: LearnerModel> Training<'_, M> {
 
     /// Returns false if the validation is given up, because the training must end.
     fn validate(&mut self, epoch: usize, loader: &ValidLoader<M>) -> Result<bool> {
-        let (model, seed) = (self.learner.model().valid(), self.state.seed);
+        let model = self.learner.model().valid();
+        let seed = self.state.seed;
         let mut send = |event| {
             self.components
                 .event_processor
@@ -226,7 +225,8 @@ impl<M: LearnerModel> Training<'_, M> {
         );
         // See `position`: the only step of an epoch cannot be saved before its validation.
         let can_save = self.state.batches_done > self.components.grad_accumulation.unwrap_or(1);
-        let (mut number, mut stopped_at) = (0, None);
+        let mut number = 0;
+        let mut stopped_at = None;
         while let Some(input) = inputs.next() {
             let is_late = self.trial.should_stop()
                 && stopped_at.get_or_insert_with(Instant::now).elapsed() > VALIDATION_GRACE;

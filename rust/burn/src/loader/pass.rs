@@ -41,7 +41,8 @@ impl<O: Send + 'static> Source<O> {
 
     fn start_thread(&self) -> Sender<Job<O>> {
         let (queue, jobs) = mpsc::channel::<Job<O>>();
-        let (load, device) = (Arc::clone(&self.load), self.device.clone());
+        let load = Arc::clone(&self.load);
+        let device = self.device.clone();
         thread::spawn(move || {
             for (rows, result) in jobs {
                 // The pass may have ended early.
@@ -97,7 +98,8 @@ impl<'a, O: Send + 'static> Pass<'a, O> {
         rows: usize,
         may_seed: bool,
     ) -> Self {
-        let (error, batches) = (batches.clone().err(), batches.unwrap_or_default());
+        let error = batches.clone().err();
+        let batches = batches.unwrap_or_default();
         let waiting = (0..batches.len()).flat_map(move |step| {
             let Batch {
                 shards, positions, ..

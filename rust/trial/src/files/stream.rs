@@ -39,7 +39,8 @@ impl Stream {
             let sizes: Vec<u64> = (0..count)
                 .map(|_| read_number(index))
                 .collect::<io::Result<_>>()?;
-            let (mut entries, mut start) = (Vec::new(), 0);
+            let mut entries = Vec::new();
+            let mut start = 0;
             for (size, path) in sizes.into_iter().zip(index.split(0)) {
                 let path = String::from_utf8(path?).map_err(io::Error::other)?;
                 if path.starts_with(prefix) {

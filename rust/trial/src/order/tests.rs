@@ -17,8 +17,10 @@ fn rows_of(batches: &[Batch]) -> Vec<usize> {
 fn any_workers_take_each_row_once_and_continue_anywhere() {
     for seed in 0..500 {
         let below = |purpose, end: usize| derive(seed, purpose) as usize % end;
-        let (rows, shards) = (1 + below(0, 300), 1 + below(1, 9));
-        let (batch_size, workers) = (shards + below(2, 40), 1 + below(3, shards));
+        let rows = 1 + below(0, 300);
+        let shards = 1 + below(1, 9);
+        let batch_size = shards + below(2, 40);
+        let workers = 1 + below(3, shards);
         let order = match (Order::new(rows, batch_size), seed % 3) {
             (order, 0) => order,
             (order, 1) => order.shuffle(1),

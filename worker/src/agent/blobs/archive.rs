@@ -56,7 +56,8 @@ pub async fn upload_share(
                     }
                     _ => None,
                 });
-        let (known, mut files) = (BTreeMap::from_iter(known), BTreeMap::new());
+        let known = BTreeMap::from_iter(known);
+        let mut files = BTreeMap::new();
         for (name, path, bytes) in &layout.files {
             let digest_of = |range: Range<u64>| match known.get(&(path, range.start, range.end)) {
                 Some(digest) => Ok(digest.0),
@@ -116,7 +117,8 @@ fn read(
     range: Range<u64>,
     mut consume: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<Digest> {
-    let (mut file, mut hash) = (File::open(path)?, blake3::Hasher::new());
+    let mut file = File::open(path)?;
+    let mut hash = blake3::Hasher::new();
     file.seek(SeekFrom::Start(range.start))?;
     let mut buffer = vec![0; READ_BYTES.min((range.end - range.start) as usize)];
     for start in range.clone().step_by(READ_BYTES) {

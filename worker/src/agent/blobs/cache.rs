@@ -366,7 +366,8 @@ mod tests {
 
     #[test]
     fn a_new_blob_is_not_idle_even_if_its_file_is_old() {
-        let (dir, spool) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let spool = tempfile::tempdir().unwrap();
         let cache = Cache::open(dir.path(), 1_000).unwrap();
         let blob = put(&Cache::open(spool.path(), 1_000).unwrap(), b"chunk", 60);
         let written = spool.path().join(blob.digest.hex());

@@ -97,7 +97,8 @@ impl BlobFetcher {
     {
         let mut upstream = self.upstream.clone();
         let mut backoff = Backoff::for_network(self.seed);
-        let (started, mut is_logged) = (Instant::now(), false);
+        let started = Instant::now();
+        let mut is_logged = false;
         loop {
             let mut coordinator = current_coordinator(&mut upstream)
                 .await
@@ -249,11 +250,9 @@ impl BlobFetcher {
     where
         F: Future<Output = Result<T, FetchError>> + Send + 'static,
     {
-        let (mut blobs, mut running, mut results) = (
-            blobs.into_iter().enumerate(),
-            JoinSet::new(),
-            std::collections::BTreeMap::new(),
-        );
+        let mut blobs = blobs.into_iter().enumerate();
+        let mut running = JoinSet::new();
+        let mut results = std::collections::BTreeMap::new();
         loop {
             let limit = self
                 .upstream
@@ -289,10 +288,8 @@ impl BlobFetcher {
     ) -> Result<(), FetchError> {
         let count = self.upload_counter();
         let put = self.call(|coordinator| {
-            let (blobs, range) = (
-                coordinator.blobs.with_progress(Arc::clone(&count)),
-                range.clone(),
-            );
+            let blobs = coordinator.blobs.with_progress(Arc::clone(&count));
+            let range = range.clone();
             async move { blobs.put_range(digest, path, range).await }
         });
         put.await?;
@@ -304,16 +301,12 @@ impl BlobFetcher {
 
     /// Like [`BlobFetcher::upload`], for bytes in memory.
     pub async fn upload_bytes(&self, content: Vec<u8>) -> Result<BlobRef, FetchError> {
-        let (count, bytes, content) = (
-            self.upload_counter(),
-            content.len() as u64,
-            bytes::Bytes::from(content),
-        );
+        let count = self.upload_counter();
+        let bytes = content.len() as u64;
+        let content = bytes::Bytes::from(content);
         let put = self.call(|coordinator| {
-            let (blobs, content) = (
-                coordinator.blobs.with_progress(Arc::clone(&count)),
-                content.clone(),
-            );
+            let blobs = coordinator.blobs.with_progress(Arc::clone(&count));
+            let content = content.clone();
             async move { blobs.put(content).await }
         });
         let digest = put.await?;
@@ -323,8 +316,10 @@ impl BlobFetcher {
 
     /// A function that takes the positions which the upload of one blob reaches.
     fn upload_counter(&self) -> Arc<dyn Fn(u64) + Send + Sync> {
-        let (sent, left) = (Arc::clone(&self.sent_bytes), Arc::clone(&self.left_bytes));
-        let (reached, on_progress) = (AtomicU64::new(0), self.on_progress.clone());
+        let sent = Arc::clone(&self.sent_bytes);
+        let left = Arc::clone(&self.left_bytes);
+        let reached = AtomicU64::new(0);
+        let on_progress = self.on_progress.clone();
         // What is sent again is no progress.
         Arc::new(move |position| {
             let new = position.saturating_sub(reached.fetch_max(position, Ordering::Relaxed));

@@ -34,9 +34,11 @@ impl PlacedFile {
         fetcher: &BlobFetcher,
         range: Range<u64>,
     ) -> Result<Bytes, FetchError> {
-        let (address, pack) = (&format!("{}/{}", self.place.root, self.path), self.pack);
+        let address = &format!("{}/{}", self.place.root, self.path);
+        let pack = self.pack;
         let found = if address.starts_with('/') {
-            let (place, path) = (Arc::clone(&self.place), address.clone());
+            let place = Arc::clone(&self.place);
+            let path = address.clone();
             let read = tokio::task::spawn_blocking(move || {
                 read_in_place(&place.fence, &path, pack, range)
             });

@@ -105,7 +105,8 @@ impl PieceReader {
             (bytes, this.blocks_of(&wanted, &missing))
         })
         .await?;
-        let (mut blocks, mut running) = (blocks.into_iter(), JoinSet::new());
+        let mut blocks = blocks.into_iter();
+        let mut running = JoinSet::new();
         loop {
             let free = STORE_DOWNLOADS_MAX as usize - running.len();
             for ((pack, start, end), targets) in blocks.by_ref().take(free) {
@@ -153,7 +154,8 @@ impl PieceReader {
         range: Range<u64>,
         needs_bytes: bool,
     ) -> Result<Vec<u8>, FetchError> {
-        let (pack, file) = (self.packs.pack(number), &self.packs.in_place(number));
+        let pack = self.packs.pack(number);
+        let file = &self.packs.in_place(number);
         let download = |range: Range<u64>| async move {
             let Some(file) = file else {
                 return self.download_data(pack, range).await;
@@ -182,7 +184,8 @@ impl PieceReader {
         numbers: &[usize],
     ) -> BTreeMap<(usize, u64, u64), Targets> {
         let mut blocks = BTreeMap::<_, Targets>::new();
-        let (mut numbers, mut position) = (numbers.iter().peekable(), 0);
+        let mut numbers = numbers.iter().peekable();
+        let mut position = 0;
         for (number, Wanted { pack, range, piece }) in wanted.iter().enumerate() {
             if numbers.next_if_eq(&&number).is_some() {
                 let piece = span(self.packs.pack(*pack), piece).checked_range();
@@ -255,7 +258,8 @@ impl PieceReader {
             true,
             download,
         );
-        let (checksums, span) = (Checksums::new(&pack, checksums.await?), span(pack, &range));
+        let checksums = Checksums::new(&pack, checksums.await?);
+        let span = span(pack, &range);
         let is_intact = move |bytes: &[u8]| {
             checksums
                 .as_ref()
@@ -270,7 +274,9 @@ impl PieceReader {
         range: Range<u64>,
         is_intact: impl Fn(&[u8]) -> bool,
     ) -> Result<Bytes, FetchError> {
-        let (pieces, digest, range) = (&*self.pieces, pack.blob.digest, &range);
+        let pieces = &*self.pieces;
+        let digest = pack.blob.digest;
+        let range = &range;
         self.downloaded_bytes
             .fetch_add(range.end - range.start, Ordering::Relaxed);
         let fetched = pieces.fetcher.call(|coordinator| async move {

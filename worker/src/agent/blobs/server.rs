@@ -209,7 +209,8 @@ impl Transfers {
                 .join(format!("upload-{:016x}", machine::random()?)),
         );
         let mut file = tokio::fs::File::create(&path.0).await.ok();
-        let (mut hash, mut memory) = (blake3::Hasher::new(), Vec::new());
+        let mut hash = blake3::Hasher::new();
+        let mut memory = Vec::new();
         loop {
             let part = read_part(stream, PART_BYTES_MAX).await?;
             if part.is_empty() {
@@ -231,7 +232,8 @@ impl Transfers {
                 None => memory.extend_from_slice(&part),
             }
         }
-        let (digest, bytes) = (Digest(*hash.finalize().as_bytes()), hash.count());
+        let digest = Digest(*hash.finalize().as_bytes());
+        let bytes = hash.count();
         Ok(match file {
             Some(_) => Received::File(BlobRef { digest, bytes }, path),
             None => Received::Memory(memory.into()),
@@ -249,7 +251,8 @@ impl Transfers {
             Received::File(blob, path) => {
                 self.fetcher.upload(blob.digest, &path.0).await?;
                 // The attempt needs it next. If it does not fit into the cache, it is downloaded then.
-                let (blob, path) = (*blob, path.0.clone());
+                let blob = *blob;
+                let path = path.0.clone();
                 let pin = on_cache(&self.fetcher.cache, move |cache| {
                     let pin = cache.claim(&[blob])?;
                     cache.insert(blob, &path).ok().map(|()| pin)

@@ -19,7 +19,8 @@ const PROBE_BYTES: usize = 4_096;
 pub async fn watch_disk(dir: PathBuf, cache: Cache, problem: watch::Sender<Option<String>>) {
     let dir = std::path::absolute(&dir).unwrap_or(dir);
     while !problem.is_closed() {
-        let (checked, cache) = (dir.clone(), cache.clone());
+        let checked = dir.clone();
+        let cache = cache.clone();
         let Ok(result) = tokio::task::spawn_blocking(move || check(&checked, &cache)).await else {
             return; // the worker is shutting down
         };

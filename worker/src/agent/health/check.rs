@@ -126,7 +126,8 @@ async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Optio
         .stderr(Stdio::null())
         .process_group(0)
         .spawn()?;
-    let (_input, mut stdout) = (child.stdin.take(), child.stdout.take());
+    let _input = child.stdin.take();
+    let mut stdout = child.stdout.take();
     let group = child.id().and_then(|pid| i32::try_from(pid).ok());
     let mut output = Vec::new();
     let end = async {

@@ -80,7 +80,8 @@ impl EngineWatch {
             return result.clone();
         }
         let known = last.as_ref().and_then(|(_, result)| result.clone().ok());
-        let (began, spools) = (Instant::now(), self.spools.clone());
+        let began = Instant::now();
+        let spools = self.spools.clone();
         let (sender, answer) = oneshot::channel();
         // Not `spawn_blocking`, for which the worker would wait when it exits. If the thread cannot start, the channel closes.
         let _ = std::thread::Builder::new().spawn(move || sender.send(ask(known, &spools)).is_ok());
@@ -95,7 +96,8 @@ impl EngineWatch {
 /// Connects to the engine unless it is `known`, and removes the containers of attempts that have ended.
 fn ask(known: Option<Engine>, spools: &Path) -> Result<Engine, String> {
     let engine = known.map_or_else(Engine::connect, Ok)?;
-    let (runtime, owner) = (engine.runtime, Owner::of(spools));
+    let runtime = engine.runtime;
+    let owner = Owner::of(spools);
     if !runtime.is_detached() {
         return Ok(engine);
     }

@@ -85,7 +85,8 @@ impl Loaders {
         if name.is_empty() || name.starts_with('.') || name.contains('/') {
             return Err(io::ErrorKind::InvalidFilename.into());
         }
-        let (own, data) = (&self.own, self.parent().join(name));
+        let own = &self.own;
+        let data = self.parent().join(name);
         let folder = data.clone();
         let rights = Rights::of(name.to_owned(), data.clone(), move || {
             if !has_unsent {
@@ -104,7 +105,8 @@ impl Loaders {
             proxy: Some(Proxy::start(fetcher.upstream.clone(), &rights)?),
             ..own.host.clone()
         };
-        let (keep, clean) = (host.outputs.clone().keep(), fetcher.clone().delete_unused());
+        let keep = host.outputs.clone().keep();
+        let clean = fetcher.clone().delete_unused();
         let task = AbortOnDropHandle::new(rights.spawn(async { _ = tokio::join!(keep, clean) }));
         let loader = Loader {
             rights,

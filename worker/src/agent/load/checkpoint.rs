@@ -116,10 +116,8 @@ impl Loader {
             Activity::DownloadingCheckpoint,
             manifest.parts.iter().map(|part| part.bytes).sum(),
         ));
-        let (_pin, kept) = (
-            self.fetcher.cache.pin([blob.digest]),
-            kept_files(&self.fetcher.cache, blob.digest),
-        );
+        let _pin = self.fetcher.cache.pin([blob.digest]);
+        let kept = kept_files(&self.fetcher.cache, blob.digest);
         let folders = [UNPACKED, UNPACKED_BESIDE].map(|name| self.spool_of(order).join(name));
         for folder in &folders {
             remove(folder).await;

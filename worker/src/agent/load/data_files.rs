@@ -93,7 +93,9 @@ impl Loader {
     }
 
     async fn sources(&self, program: &Program) -> Result<Sources, AttemptEnd> {
-        let (mut key, mut trees, mut blobs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut trees = Vec::new();
+        let mut blobs = Vec::new();
         for source in program.file_sources() {
             let unusable = || {
                 failed(
@@ -156,7 +158,8 @@ impl Loader {
         let mut indexes = Vec::new();
         for (folder, tree, place) in &sources.trees {
             let parts = tree.index.iter().map(|&blob| DatasetFile { blob, rows: 0 });
-            let (parts, mut pins) = (Vec::from_iter(parts), Vec::new());
+            let parts = Vec::from_iter(parts);
+            let mut pins = Vec::new();
             let parts = self.fetch_files(parts, &mut pins).await;
             let parts = parts.map_err(from_data_error)?;
             let read = move |_: &Cache| -> Result<Index, AttemptEnd> {
@@ -178,10 +181,13 @@ impl Loader {
     }
 
     pub(super) fn warner(&self, order: &StartOrder) -> Warn {
-        let (agent, slot, id) = (self.agent.clone(), order.slot, order.id);
+        let agent = self.agent.clone();
+        let slot = order.slot;
+        let id = order.id;
         Box::new(move |topic, text| {
             tracing::warn!(slot = slot.0, "{text}");
-            let (agent, topic) = (agent.clone(), topic.to_owned());
+            let agent = agent.clone();
+            let topic = topic.to_owned();
             // Fails only if the agent has ended.
             tokio::spawn(async move {
                 agent

@@ -18,7 +18,8 @@ pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Op
     if split.by != SplitBy::Group || manifests.len() < 2 {
         return None;
     }
-    let (mut classes, mut training) = (&[][..], Vec::new());
+    let mut classes = &[][..];
+    let mut training = Vec::new();
     for manifest in manifests {
         let OutputShape::Classes { names, counts } = &manifest.output else {
             return None;

@@ -54,7 +54,8 @@ impl Loader {
         let LeaseAnswer::Granted { part } = reply.answer else {
             return Ok(Some((reply, None)));
         };
-        let (fetcher, progress) = (self.fetcher.clone(), self.progress.clone());
+        let fetcher = self.fetcher.clone();
+        let progress = self.progress.clone();
         progress.touch();
         let renewals = tokio::spawn(renew(fetcher.clone(), request.clone(), part, progress));
         let lease = Lease {
@@ -78,7 +79,9 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let (fetcher, request, part) = (self.fetcher.clone(), self.request.clone(), self.part);
+        let fetcher = self.fetcher.clone();
+        let request = self.request.clone();
+        let part = self.part;
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 let release = send(&fetcher, &request, LeaseAction::Release { part });

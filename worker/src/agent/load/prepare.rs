@@ -95,9 +95,12 @@ impl Loader {
         for source in preparation.sources_of_features() {
             Box::pin(self.prepared_manifest(&source, slot, None)).await?;
         }
-        let (key, mut pieces) = (preparation.key(), StoredPieces::Use);
-        let (mut may_divide, mut joined) = (preparation.fixed_encoding().is_some(), None);
-        let (mut waiting, mut stage) = (Waiting::default(), None);
+        let key = preparation.key();
+        let mut pieces = StoredPieces::Use;
+        let mut may_divide = preparation.fixed_encoding().is_some();
+        let mut joined = None;
+        let mut waiting = Waiting::default();
+        let mut stage = None;
         loop {
             if let Some(json) = self.fetch_accepted(key).await? {
                 return Ok(json);

@@ -83,7 +83,8 @@ impl Loader {
         if bytes <= available || available < AVAILABLE_MIN {
             return Ok(());
         }
-        let (needed, available) = (bytes.div_ceil(1 << 20), available >> 20);
+        let needed = bytes.div_ceil(1 << 20);
+        let available = available >> 20;
         let text = format!(
             "a program gets its whole dataset as files, but the dataset has {needed} MiB, and this worker's disk has room for {available} MiB; \
              use a worker with a larger disk (resources.labels), or {remedy}"

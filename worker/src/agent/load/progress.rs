@@ -96,7 +96,8 @@ impl Stage {
 
     /// A function that gets the positions which the download of a blob reaches, and adds what is new.
     pub fn counter(self: &Arc<Self>) -> impl Fn(u64) + Clone + Send + Sync + use<> {
-        let (stage, reached) = (Arc::downgrade(self), Arc::new(AtomicU64::new(0)));
+        let stage = Arc::downgrade(self);
+        let reached = Arc::new(AtomicU64::new(0));
         move |position| {
             let new = position.saturating_sub(reached.fetch_max(position, Ordering::Relaxed));
             if let Some(stage) = stage.upgrade() {

@@ -40,7 +40,8 @@ impl Loader {
     /// The GPU of a slot, if built-in models can use it. Only attempts that ask for a GPU get such a slot. They take the whole GPU, and its
     /// share of the cores.
     pub(super) fn gpu_at(&self, slot: Slot) -> Option<LocalGpu> {
-        let (host, device) = (&self.host, self.device_of(slot));
+        let host = &self.host;
+        let device = self.device_of(slot);
         let gpu = host.gpus.iter().find(|gpu| gpu.device == device)?;
         let mut local = gpu.for_models.clone()?;
         let mut used = host.slots.to_vec();
@@ -149,7 +150,9 @@ impl Loader {
              choose other workers with resources.labels",
             devices.join(", ")
         );
-        let (slot, id, topic) = (order.slot, order.id, "gpu-numbers".to_owned());
+        let slot = order.slot;
+        let id = order.id;
+        let topic = "gpu-numbers".to_owned();
         self.send(LoaderRequest::Warn {
             slot,
             id,
@@ -161,7 +164,8 @@ impl Loader {
 
     /// The rank of this member in an attempt on several workers. `None` if the attempt runs on one.
     pub(super) async fn member_info(&self, order: &StartOrder) -> Option<MemberInfo> {
-        let (host, worker) = (&self.host, self.host.worker);
+        let host = &self.host;
+        let worker = self.host.worker;
         let to_u16 = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
         let mut machines: Vec<WorkerId> = order.members.iter().map(|m| m.slot.worker).collect();
         machines.dedup(); // members on the same machine follow each other

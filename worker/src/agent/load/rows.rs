@@ -63,7 +63,9 @@ impl Loader {
         let preparation = Preparation::of(&spec, version);
         let preparation =
             preparation.ok_or_else(|| failed(Failure::Unusable, "the spec has no data"))?;
-        let (folds, mut texts, mut manifests) = (preparation.folds(), Vec::new(), Vec::new());
+        let folds = preparation.folds();
+        let mut texts = Vec::new();
+        let mut manifests = Vec::new();
         for fold in &folds {
             let sweep = Some(order.id.trial.sweep);
             let json = self.prepared_manifest(fold, order.slot, sweep).await?;
@@ -86,7 +88,8 @@ impl Loader {
             true => Download::None,
             false => self.decide_download(&manifests, pins).await?,
         };
-        let (mut server, mut remote) = (None, None);
+        let mut server = None;
+        let mut remote = None;
         if download != Download::All {
             let (memory_bytes, disk_bytes) = self.piece_limits(&spec, &manifests, pins).await?;
             let cached = match is_shared {
@@ -150,7 +153,8 @@ impl Loader {
         manifests: &[PreparedManifest],
         pins: &mut Vec<Pin>,
     ) -> Result<Download, AttemptEnd> {
-        let (cache, all) = (&self.fetcher.cache, Download::All.files(manifests));
+        let cache = &self.fetcher.cache;
+        let all = Download::All.files(manifests);
         if self.claim(&all, pins).await? {
             return Ok(Download::All);
         }
@@ -240,7 +244,8 @@ fn check_memory(manifests: &[PreparedManifest], memory: u64) -> Result<(), Attem
     if bytes <= memory || memory == 0 {
         return Ok(());
     }
-    let (needed, memory) = (bytes.div_ceil(1 << 20), memory >> 20);
+    let needed = bytes.div_ceil(1 << 20);
+    let memory = memory >> 20;
     let text = format!(
         "trees keep all training rows in memory, which needs at least {needed} MiB, but this worker has {memory} MiB; \
          use fewer rows or columns, or a network such as model.kind: mlp"
@@ -256,7 +261,8 @@ mod tests {
 
     #[test]
     fn trees_are_refused_if_their_rows_exceed_the_memory() {
-        let (digest, column) = (Digest::of(b""), json!({ "kind": "bytes", "column": "a" }));
+        let digest = Digest::of(b"");
+        let column = json!({ "kind": "bytes", "column": "a" });
         let manifest = json!({
             "key": digest, "version": digest, "input": { "features": 2 }, "output": "next_byte", "row_bytes": 12,
             "train": { "rows": 1 << 20, "files": [] }, "valid": { "rows": 1, "files": [] }, "encodings": [column, column],

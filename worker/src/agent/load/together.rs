@@ -63,7 +63,8 @@ impl Loader {
         };
         let parts = division.parts(results).map_err(invalid)? as u32;
         let stage = self.progress.begin(activity, 0);
-        let (step_number, mut waiting) = (WHOLE + 1 + results.len() as u32, Waiting::default());
+        let step_number = WHOLE + 1 + results.len() as u32;
+        let mut waiting = Waiting::default();
         loop {
             let taken = self.take_lease(whole.preparation, step_number, parts);
             let Some((reply, lease)) = taken.await? else {

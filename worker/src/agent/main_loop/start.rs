@@ -44,7 +44,8 @@ impl Agent {
         let worker = info.worker;
         // Only now, so that a start that fails early keeps the id that the coordinator knows.
         let replaces = folder.replace_owner(worker)?.filter(|id| *id != worker);
-        let (cache, health) = (folder.cache.clone(), Arc::new(health));
+        let cache = folder.cache.clone();
+        let health = Arc::new(health);
         let seed = worker.0;
         let slots: Arc<[SlotInfo]> = info.slots.clone().into();
         let count = u16::try_from(slots.len()).unwrap_or(u16::MAX);
@@ -55,7 +56,8 @@ impl Agent {
             replaces,
             ..SessionConfig::new(worker, count)
         });
-        let (clock, lifetime) = (Clock::start(), config.lifetime());
+        let clock = Clock::start();
+        let lifetime = config.lifetime();
         let link = Link::start(
             CoordinatorAddresses::load(config),
             config.token.clone(),

@@ -56,7 +56,8 @@ impl Budget {
 impl Rules<'_> {
     /// Returns the files in the order of their importance, and the problems of `keep`.
     pub fn choose(&self, mut files: Vec<Output>) -> (Vec<(Output, Fate)>, Vec<String>) {
-        let (facts, mut problems) = (self.facts, Vec::new());
+        let facts = self.facts;
+        let mut problems = Vec::new();
         let keep = self
             .record
             .keep
@@ -80,14 +81,10 @@ impl Rules<'_> {
                 bytes.saturating_sub(facts.stored_bytes),
             )
         };
-        let (mut usual, mut all) = (
-            after_stored(USUAL),
-            after_stored((FILES_MAX, NAMED_BYTES_MAX)),
-        );
-        let (mut allowed, mut room) = (
-            after_stored((usize::MAX, self.terms.bytes_max)).1,
-            self.terms.room_bytes,
-        );
+        let mut usual = after_stored(USUAL);
+        let mut all = after_stored((FILES_MAX, NAMED_BYTES_MAX));
+        let mut allowed = after_stored((usize::MAX, self.terms.bytes_max)).1;
+        let mut room = self.terms.room_bytes;
         let mut decide = |file: &Output| {
             if let Some(fate) = self.fate_without_limits(file, keep.as_ref(), empty) {
                 return fate;
@@ -129,11 +126,9 @@ impl Rules<'_> {
         keep: Option<&Gitignore>,
         empty: Option<Permission>,
     ) -> Option<Fate> {
-        let (role, facts, patterns) = (
-            file.role,
-            self.facts,
-            self.record.keep.as_deref().unwrap_or_default(),
-        );
+        let role = file.role;
+        let facts = self.facts;
+        let patterns = self.record.keep.as_deref().unwrap_or_default();
         let is_named = keep.map(|keep| {
             keep.matched_path_or_any_parents(&file.name, false)
                 .is_ignore()

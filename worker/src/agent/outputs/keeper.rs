@@ -75,7 +75,8 @@ impl Outputs {
 
     /// Returns the number of folders.
     async fn round(&self) -> u32 {
-        let (mut tries, data) = (self.tries.lock().await, self.data.clone());
+        let mut tries = self.tries.lock().await;
+        let data = self.data.clone();
         let mut earlier = std::mem::take(&mut *tries);
         for folder in blocking(move || Folder::all_aside(&data)).await {
             let path = folder.aside.clone();

@@ -127,7 +127,8 @@ impl Folder {
         // A function that ends in order links what it has written in the mirror into its working directory.
         let is_linked =
             sent.keys().any(|name| name.starts_with(FUNCTION)) && !self.record.is_cut_short;
-        let (lock, meetings) = (guest_lock(&self.trial), self.trial.join(MEETINGS));
+        let lock = guest_lock(&self.trial);
+        let meetings = self.trial.join(MEETINGS);
         // The program may use these two names as well.
         let is_mark = |path: &Path| match path.parent() == Some(&meetings) {
             true => ["-written", "-copied"]
@@ -140,10 +141,8 @@ impl Folder {
         };
         files.extend(walk(&self.trial, &format!("{PARENT}/"), &is_ours));
 
-        let (names, sources) = (
-            checkpoint_names(&self.spool),
-            checkpoint_sources(&self.spool),
-        );
+        let names = checkpoint_names(&self.spool);
+        let sources = checkpoint_sources(&self.spool);
         let names: BTreeSet<&str> = names.lines().collect();
         let mut saved = saved_versions(&self.spool);
         saved.sort_by_key(|(_, step)| *step);

@@ -43,7 +43,8 @@ impl Storing<'_> {
         mut terms: Terms,
         facts: &AttemptFacts,
     ) -> Result<(), FetchError> {
-        let (fetcher, record) = (&self.outputs.fetcher, &mut self.folder.record);
+        let fetcher = &self.outputs.fetcher;
+        let record = &mut self.folder.record;
         record.is_cut_short |= facts.is_broken;
         let is_given_up = Permission::by_cancel(record.is_discarded, facts).is_some();
         if record.is_cut_short && !is_given_up && !std::mem::replace(&mut record.is_unpacked, true)
@@ -68,7 +69,9 @@ impl Storing<'_> {
             .left_bytes
             .store(bytes_to_store(&fates), Ordering::Relaxed);
 
-        let (mut sets, mut deleted, mut left) = ([Vec::new(), Vec::new()], Vec::new(), Vec::new());
+        let mut sets = [Vec::new(), Vec::new()];
+        let mut deleted = Vec::new();
+        let mut left = Vec::new();
         for (file, fate) in fates {
             match fate {
                 Fate::Store { is_large } => sets[usize::from(is_large)].push(file),
@@ -146,8 +149,9 @@ impl Storing<'_> {
                 Vec::from_iter(paths.iter().filter_map(|path| {
                     Some(path.strip_prefix(common).ok()?.display().to_string())
                 }));
-            let (machine, common, names) =
-                (&self.outputs.machine, common.display(), list_names(&names));
+            let machine = &self.outputs.machine;
+            let common = common.display();
+            let names = list_names(&names);
             let risk = if self.outputs.is_temporary {
                 "; the disk of this temporary worker may go with it"
             } else {
@@ -169,8 +173,11 @@ impl Storing<'_> {
         terms: &Terms,
         facts: &AttemptFacts,
     ) -> Vec<(Output, Fate)> {
-        let (record, terms, facts) = (self.folder.record.clone(), terms.clone(), facts.clone());
-        let (prefix, is_temporary) = (self.prefix(), self.outputs.is_temporary);
+        let record = self.folder.record.clone();
+        let terms = terms.clone();
+        let facts = facts.clone();
+        let prefix = self.prefix();
+        let is_temporary = self.outputs.is_temporary;
         let choose = move || {
             Rules {
                 record: &record,
@@ -202,11 +209,9 @@ impl Storing<'_> {
                 .then(|| secrets_of(&record.secrets).into()),
             blob_bytes_max: terms.blob_bytes_max,
         };
-        let (mut delivery, mut uploaded, mut since) = (
-            Delivery::new(self.writer.clone()),
-            Vec::new(),
-            Instant::now(),
-        );
+        let mut delivery = Delivery::new(self.writer.clone());
+        let mut uploaded = Vec::new();
+        let mut since = Instant::now();
         for (is_large, mut files) in [false, true].into_iter().zip(sets) {
             let single = files.extract_if(.., |file| file.bytes <= terms.blob_bytes_max);
             let single: Vec<Output> = single.take(ENTRIES_MAX.min(entries_left)).collect();

@@ -57,11 +57,9 @@ async fn unpack(
     spool: &Path,
     checkpoint: &PackedCheckpoint,
 ) -> io::Result<()> {
-    let (own, cache, digest) = (
-        spool.join(&checkpoint.folder),
-        &fetcher.cache,
-        checkpoint.manifest.digest,
-    );
+    let own = spool.join(&checkpoint.folder);
+    let cache = &fetcher.cache;
+    let digest = checkpoint.manifest.digest;
     // The manifest of a shared checkpoint waits here, and so do the chunks that an earlier version has written.
     let waiting = Vec::from_iter(
         entries(&own).filter_map(|path| bonfire_domain::Digest::parse(path.file_name()?.to_str()?)),

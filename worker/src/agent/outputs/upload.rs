@@ -40,7 +40,8 @@ impl Uploader {
         file: &Output,
         set: &mut FileSet,
     ) -> Result<Result<(), String>, FetchError> {
-        let (uploader, read) = (self.clone(), file.clone());
+        let uploader = self.clone();
+        let read = file.clone();
         let blob = match blocking(move || uploader.read(&read, |_| Ok(()))).await {
             Ok(blob) => blob,
             Err(reason) => return Ok(Err(reason)),
@@ -57,7 +58,8 @@ impl Uploader {
         files: Vec<Output>,
         set: &mut FileSet,
     ) -> Result<Refused, FetchError> {
-        let ((sender, mut full_chunks), uploader) = (mpsc::channel(1), self.clone());
+        let (sender, mut full_chunks) = mpsc::channel(1);
+        let uploader = self.clone();
         let packing = blocking(move || uploader.pack(files, &sender));
         let sending = async move {
             let mut chunks = Vec::new();
@@ -88,8 +90,10 @@ impl Uploader {
         full_chunks: &mpsc::Sender<Vec<u8>>,
     ) -> (Vec<ManifestFile>, Refused) {
         let chunk_bytes = CHUNK_BYTES_MAX.min(self.blob_bytes_max) as usize;
-        let (mut chunk, mut position) = (Vec::new(), 0);
-        let (mut listed, mut refused) = (Vec::new(), Vec::new());
+        let mut chunk = Vec::new();
+        let mut position = 0;
+        let mut listed = Vec::new();
+        let mut refused = Vec::new();
         // The channel closes if an upload fails. The caller then drops the result.
         for file in files.into_iter().take_while(|_| !full_chunks.is_closed()) {
             let offset = position;
@@ -127,7 +131,8 @@ impl Uploader {
     ) -> Result<BlobRef, String> {
         let unreadable = |error: io::Error| format!("cannot be read: {error}");
         let mut opened = File::open(&file.path).map_err(unreadable)?;
-        let (mut hasher, mut piece) = (blake3::Hasher::new(), Vec::new());
+        let mut hasher = blake3::Hasher::new();
+        let mut piece = Vec::new();
         while opened
             .by_ref()
             .take(SEARCHED_BYTES_MAX)

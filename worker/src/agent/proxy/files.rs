@@ -95,7 +95,8 @@ pub(super) async fn respond(
 impl FileStream {
     /// - `cache_bytes`: what the cache of this worker may hold.
     pub fn new(tree: Arc<Tree>, reader: PieceReader, cache_bytes: u64, warn: Warn) -> FileStream {
-        let (reader, (ahead, requests)) = (Arc::new(reader), mpsc::channel(AHEAD_REQUESTS_MAX));
+        let reader = Arc::new(reader);
+        let (ahead, requests) = mpsc::channel(AHEAD_REQUESTS_MAX);
         FileStream {
             tree,
             ahead,
@@ -122,7 +123,8 @@ impl FileStream {
             })
         };
         let (count, bytes) = self.on_tree(measure).await?;
-        let (tree, (sender, parts)) = (Arc::clone(&self.tree), mpsc::channel(1));
+        let tree = Arc::clone(&self.tree);
+        let (sender, parts) = mpsc::channel(1);
         // It ends when the program has gone.
         tokio::task::spawn_blocking(move || {
             let mut part = count.to_le_bytes().to_vec();
@@ -215,7 +217,8 @@ impl FileStream {
 
     /// Reads the next [`PART_BYTES`], and removes them from `ranges`.
     async fn read_part(&self, ranges: &mut Ranges) -> Result<Bytes, Refusal> {
-        let (mut wanted, mut left) = (Vec::<Wanted>::with_capacity(ranges.len()), PART_BYTES);
+        let mut wanted = Vec::<Wanted>::with_capacity(ranges.len());
+        let mut left = PART_BYTES;
         while let Some((range, piece)) = ranges.pop() {
             let end = range.end.min(range.start + left);
             self.tree.locate(range.start..end, &piece, &mut wanted);

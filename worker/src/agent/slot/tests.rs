@@ -34,7 +34,9 @@ fn process_that_ends_fails_the_preparation_that_follows_another_one() {
 #[test]
 fn process_that_was_killed_gets_no_further_attempt() {
     let mut state = state();
-    let (sweep, number, attempt) = (SweepId(1), 1, Attempt(1));
+    let sweep = SweepId(1);
+    let number = 1;
+    let attempt = Attempt(1);
     let trial = TrialId { sweep, number };
     state.current = Some(CurrentAttempt {
         id: AttemptId { trial, attempt },

@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn usage_is_measured_once_in_each_interval() {
-        let (mut meter, start) = (UsageMeter::default(), Instant::now());
+        let mut meter = UsageMeter::default();
+        let start = Instant::now();
         let times = [0, 14, 15, 29, 31].map(|seconds| start + Duration::from_secs(seconds));
         let found = times.map(|now| meter.measure(now, &|| vec![std::process::id()]));
         let has_memory = found.map(|usage| usage.is_some_and(|usage| usage().memory_bytes > 0));

@@ -188,7 +188,8 @@ impl SlotState {
             let Some((program, executor)) = running else {
                 return Vec::new();
             };
-            let (work, secrets) = (work_folder(&program.spool), secrets_of(&program.secrets));
+            let work = work_folder(&program.spool);
+            let secrets = secrets_of(&program.secrets);
             let work = std::fs::read_link(&work).unwrap_or(work);
             collect_stacks(
                 program.processes(executor),

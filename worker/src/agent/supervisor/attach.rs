@@ -48,10 +48,8 @@ fn invite(orders: &mpsc::Sender<SlotOrder>) -> io::Result<(UnixListener, u128)> 
     if orders.capacity() < orders.max_capacity() / 2 {
         return Err(io::ErrorKind::ResourceBusy.into());
     }
-    let (name, secret) = (
-        format!("bonfire-attach-{:016x}", random()?),
-        (u128::from(random()?) << 64) | u128::from(random()?),
-    );
+    let name = format!("bonfire-attach-{:016x}", random()?);
+    let secret = (u128::from(random()?) << 64) | u128::from(random()?);
     let listener = UnixListener::bind(format!("\0{name}"))?;
     orders
         .try_send(SlotOrder::Executor(ExecutorOrder::Attach(BlobSocket {

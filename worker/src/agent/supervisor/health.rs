@@ -87,7 +87,8 @@ impl SlotSupervisors {
             && matches!(attempt.diagnosis, Diagnosis::NotBegun)
             && let Some(look) = self.health.after_failure(attempt.devices.clone())
         {
-            let (id, results) = (attempt.id, self.results.clone());
+            let id = attempt.id;
+            let results = self.results.clone();
             let task = tokio::spawn(async move {
                 look.await;
                 // Fails only if the agent has ended.

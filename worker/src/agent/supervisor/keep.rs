@@ -39,7 +39,8 @@ impl SlotSupervisors {
         let Some(mut own) = attempt.folder.take_if(|_| is_due) else {
             return;
         };
-        let (record, end) = (&mut own.folder.record, &attempt.end);
+        let record = &mut own.folder.record;
+        let end = &attempt.end;
         record.has_failed =
             attempt.progress.misses_member || matches!(end, Some(AttemptEnd::Failed { .. }));
         let error = match end {
@@ -58,8 +59,9 @@ impl SlotSupervisors {
         }
         let mut outputs = attempt.loader.outputs();
         outputs.fetcher = attempt.progress.next_upload(&outputs.fetcher, 0);
-        let (id, results, (acknowledged, is_acknowledged)) =
-            (attempt.id, self.results.clone(), oneshot::channel());
+        let id = attempt.id;
+        let results = self.results.clone();
+        let (acknowledged, is_acknowledged) = oneshot::channel();
         let task = attempt.loader.rights.spawn(async move {
             let kept = outputs.end(own, error, is_acknowledged).await;
             // Fails only if the agent has ended.
@@ -127,7 +129,8 @@ impl SlotSupervisors {
         }
         let prefix = attempt.log_prefix.clone();
         for message in kept.messages {
-            let (time, text) = (clock::wall(), format!("{prefix}{message}"));
+            let time = clock::wall();
+            let text = format!("{prefix}{message}");
             self.reports
                 .with(|reports| reports.add_log(id, LogLine { time, text }));
         }

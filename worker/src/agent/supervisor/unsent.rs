@@ -98,10 +98,8 @@ impl SlotSupervisors {
             (unsent.spool, unsent.uploads, unsent.end) =
                 (None, Vec::new(), AttemptEnd::Lost(LostCause::WorkerGone));
         }
-        let (loader, outputs) = (
-            loader.unwrap_or(&self.loaders.own).clone(),
-            self.loaders.own.outputs(),
-        );
+        let loader = loader.unwrap_or(&self.loaders.own).clone();
+        let outputs = self.loaders.own.outputs();
         let of_release = |keep: ReleasedKeep| {
             let writer = Writer {
                 id: unsent.id,

@@ -227,7 +227,8 @@ impl SlotSupervisors {
             }
             let bytes = bytes_to_upload(&written);
             let fetcher = attempt.progress.next_upload(&attempt.loader.fetcher, bytes);
-            let (id, results) = (attempt.id, self.results.clone());
+            let id = attempt.id;
+            let results = self.results.clone();
             let task = attempt.loader.rights.spawn(async move {
                 let result = publish::upload(&fetcher, written).await;
                 // Fails only if the agent has ended.
@@ -242,7 +243,8 @@ impl SlotSupervisors {
 
     /// Logs what became of the last checkpoint, and returns the last events of an attempt.
     fn report_end(&self, attempt: ActiveAttempt) -> impl Iterator<Item = WorkerEvent> + use<> {
-        let (id, progress) = (attempt.id, attempt.progress);
+        let id = attempt.id;
+        let progress = attempt.progress;
         let lost_part = progress.lost_part.filter(|_| progress.misses_member);
         let note = progress.lost_checkpoint.or(lost_part);
         let has_yielded = attempt.end == Some(AttemptEnd::Yielded) && id.attempt.member() == 0;
@@ -252,7 +254,8 @@ impl SlotSupervisors {
             false => AttemptEnd::Yielded.to_string(),
         };
         if let Some(text) = note.clone().or(has_yielded.then_some(result)) {
-            let (time, text) = (clock::wall(), format!("{}{text}", attempt.log_prefix));
+            let time = clock::wall();
+            let text = format!("{}{text}", attempt.log_prefix);
             self.reports
                 .with(|reports| reports.add_log(id, LogLine { time, text }));
         }

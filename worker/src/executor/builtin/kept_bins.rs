@@ -47,7 +47,8 @@ impl KeptBins {
         if let Some((_, rows)) = self.entries.iter().find(|(other, _)| *other == key) {
             return Ok(rows.clone());
         }
-        let (count, mut downloaded) = (data.rows(EvalSplit::Train), Ok(()));
+        let count = data.rows(EvalSplit::Train);
+        let mut downloaded = Ok(());
         eprintln!("sorting {count} rows into bins");
         let batches = data.read(trial, EvalSplit::Train, 0..count)?;
         let mut batches =

@@ -69,7 +69,8 @@ impl ModelData {
             let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             invalid(problems.join("; "))
         })?;
-        let (files, mut local) = (by_digest(&data.files), manifest.clone());
+        let files = by_digest(&data.files);
+        let mut local = manifest.clone();
         let parts = [&mut local.train, &mut local.valid].into_iter();
         let mut remote = [None, None, None];
         for (part, remote) in parts.chain(&mut local.test).zip(&mut remote) {
@@ -84,10 +85,8 @@ impl ModelData {
                     folder: from.folder.clone(),
                 };
                 let blobs = Arc::new(from.socket.clone());
-                let (rows, cached) = (
-                    RemotePart::new(&manifest, part, blobs, limits)?,
-                    by_digest(&from.cached),
-                );
+                let rows = RemotePart::new(&manifest, part, blobs, limits)?;
+                let cached = by_digest(&from.cached);
                 *remote = Some(Arc::new(
                     rows.with_cache(|digest| cached.get(digest).cloned()),
                 ));
@@ -134,7 +133,8 @@ impl ModelData {
 
     /// Number of batches in this step.
     pub(super) fn batches_in_step(&self, step: u64) -> usize {
-        let (steps, batches) = (self.steps_per_epoch(), self.batches_per_epoch());
+        let steps = self.steps_per_epoch();
+        let batches = self.batches_per_epoch();
         batches_of(step, steps, batches, self.batches_per_step).count()
     }
 
@@ -148,9 +148,11 @@ impl ModelData {
         until: u64,
         shards: Vec<u32>,
     ) -> Result<Loader, AttemptEnd> {
-        let (rows, batch_size, all_shards) =
-            (self.order.rows(), self.batch_size, self.virtual_shards);
-        let (steps, batches) = (self.steps_per_epoch(), self.batches_per_epoch());
+        let rows = self.order.rows();
+        let batch_size = self.batch_size;
+        let all_shards = self.virtual_shards;
+        let steps = self.steps_per_epoch();
+        let batches = self.batches_per_epoch();
         let batches_per_step = self.batches_per_step;
         if let Some(part) = &self.remote[EvalSplit::Train as usize] {
             let own_rows = self.order.window_rows().min(rows) * shards.len() as u64;
@@ -186,7 +188,8 @@ impl ModelData {
 
     /// Divides the rows of a split among workers, without dividing a batch.
     pub(super) fn divide(&self, split: EvalSplit, workers: usize) -> Vec<Range<u64>> {
-        let (rows, workers) = (self.rows(split), workers as u64);
+        let rows = self.rows(split);
+        let workers = workers as u64;
         let batches = rows.div_ceil(self.evaluated_rows);
         let start = |worker: u64| rows.min(batches * worker / workers * self.evaluated_rows);
         (0..workers).map(|i| start(i)..start(i + 1)).collect()
@@ -237,7 +240,8 @@ fn cannot_start(error: io::Error) -> AttemptEnd {
 
 /// The batches of a step, counted from the start of the training. An epoch has `steps` steps and `batches` batches.
 fn batches_of(step: u64, steps: u64, batches: u64, batches_per_step: u64) -> Range<u64> {
-    let (epoch_start, first) = (step / steps * batches, step % steps * batches_per_step);
+    let epoch_start = step / steps * batches;
+    let first = step % steps * batches_per_step;
     epoch_start + first..epoch_start + batches.min(first + batches_per_step)
 }
 

@@ -54,7 +54,8 @@ impl Models {
         device: &DeviceSpec,
         data: &[LocalData],
     ) -> Result<Models, AttemptEnd> {
-        let (mut models, mut first_step) = (Vec::new(), 0);
+        let mut models = Vec::new();
+        let mut first_step = 0;
         for files in data {
             let data = ModelData::open(spec, files).map_err(from_data_error)?;
             let batches = data.batches_per_epoch();
@@ -166,7 +167,8 @@ impl Models {
         until: u64,
         training_group: Option<&TrainingGroup>,
     ) -> Result<(), AttemptEnd> {
-        let (steps, shards) = (self.steps_per_epoch(), self.virtual_shards);
+        let steps = self.steps_per_epoch();
+        let shards = self.virtual_shards;
         let shards =
             training_group.map_or_else(|| (0..shards).collect(), TrainingGroup::own_shards);
         self.own_shards = shards.len();
@@ -174,7 +176,8 @@ impl Models {
             if let AnyTrainer::Rounds(_) = model.trainer {
                 continue;
             }
-            let (from, until) = (model.own_step(from, steps), model.own_step(until, steps));
+            let from = model.own_step(from, steps);
+            let until = model.own_step(until, steps);
             // The new loader takes the rows that the old one has downloaded.
             model.loader = Some(model.data.load(from, until, shards.clone())?);
         }
@@ -248,14 +251,16 @@ impl Models {
         step: u64,
         report: bool,
     ) -> Result<Result<StepReport, GroupError>, AttemptEnd> {
-        let (shards, own_shards) = (self.virtual_shards, self.own_shards);
+        let shards = self.virtual_shards;
+        let own_shards = self.own_shards;
         let quantised = self.quantised;
         let sizes = self.sizes(step);
         let (model, own_step) = self.model_of(step);
         let count = own_shards * model.data.batches_in_step(own_step);
         let mut downloaded = Ok(());
         let mut of_step = batches::of_step(&mut model.loader, trial, count, &mut downloaded);
-        let (started, mut for_data) = (Instant::now(), Duration::ZERO);
+        let started = Instant::now();
+        let mut for_data = Duration::ZERO;
         let data_time = &mut for_data;
         let batches = std::iter::from_fn(move || {
             let asked = Instant::now();

@@ -17,7 +17,8 @@ pub fn run(trial: &Trial<'_>, x: f64, sleep: Millis) -> AttemptEnd {
     let order = &trial.begin.order;
     let from = order.from.as_ref().map_or(0, |checkpoint| checkpoint.epoch);
     trial.report_started(from);
-    let (mut saved_epoch, mut value) = (from, None);
+    let mut saved_epoch = from;
+    let mut value = None;
     for epoch in from + 1..=order.target_epoch {
         if sleep.0 > 0 {
             trial.outbox.flush();

@@ -27,7 +27,8 @@ pub(super) struct Predictions<'a> {
 impl<'a> Predictions<'a> {
     pub fn new(trial: &'a Trial<'a>, data: &'a ModelData, per_row: usize) -> Predictions<'a> {
         // Other specs may run on earlier workers, which send no labels.
-        let (has_labels, manifest) = (trial.spec.has_sharded_rows(), &data.manifest);
+        let has_labels = trial.spec.has_sharded_rows();
+        let manifest = &data.manifest;
         let targets = match (&manifest.output, &manifest.input) {
             (OutputShape::NextByte, InputShape::Bytes { context }) => *context as usize,
             _ => 1,
@@ -76,7 +77,8 @@ impl<'a> Predictions<'a> {
                 })),
             };
         }
-        let (size, end) = (self.data.evaluated_rows, rows.end);
+        let size = self.data.evaluated_rows;
+        let end = rows.end;
         Box::new(rows.step_by(size as usize).map(move |start| {
             let rows = size.min(end - start) as usize;
             let targets = take(rows * self.targets);

@@ -86,8 +86,10 @@ impl Task {
         outbox: &Outbox,
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<String, AttemptEnd> {
-        let (dataset, valid) = (&self.dataset, self.valid.as_ref());
-        let (preparation, features) = (&self.preparation, &self.features[..]);
+        let dataset = &self.dataset;
+        let valid = self.valid.as_ref();
+        let preparation = &self.preparation;
+        let features = &self.features[..];
         let part = (order.part.as_ref()).map(|(results, number)| Part {
             results,
             number: *number,

@@ -145,7 +145,8 @@ impl<'a> Training<'a> {
         if let Some(note) = numerics::precision_note(&self.trial.spec, &[&self.numerics]) {
             eprintln!("{note}");
         }
-        let (begin, is_sharded) = (&self.trial.begin, self.models.has_lanes());
+        let begin = &self.trial.begin;
+        let is_sharded = self.models.has_lanes();
         if begin.data.iter().any(|data| data.remote.is_some()) {
             match begin.member.is_some() && is_sharded {
                 true => eprintln!("this worker's share of the rows is read in pieces"),

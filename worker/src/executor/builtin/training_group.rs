@@ -165,7 +165,8 @@ impl TrainingGroup {
         (parameters, length): (usize, usize),
         mut gradients: Vec<(Range<u32>, ShardGradient)>,
     ) -> Result<Result<Option<ShardGradient>, GroupError>, TrainError> {
-        let (started, mut reading) = (Instant::now(), Duration::ZERO);
+        let started = Instant::now();
+        let mut reading = Duration::ZERO;
         let virtual_shards = self.virtual_shards;
         let on_gpu = gradients.iter_mut().filter_map(|(_, g)| g.on_device.take());
         let on_gpu: Vec<DeviceSums> = on_gpu.collect();
@@ -205,7 +206,8 @@ impl TrainingGroup {
         gradients: Vec<(u32, Sums)>,
         rounds_sum: bool,
     ) -> Result<Option<ShardGradient>, GroupError> {
-        let (started, shards) = (Instant::now(), self.virtual_shards);
+        let started = Instant::now();
+        let shards = self.virtual_shards;
         let sum = all_reduce_int8(self.group()?, step, shards, sizes, gradients, rounds_sum);
         self.count_waiting(started.elapsed());
         sum
@@ -361,7 +363,8 @@ fn connect(
     })?;
     trial.set_reporter(rank == 0);
     // A new member list or an order to end interrupts an exchange of data. Waiting for other members counts as progress.
-    let (inbox, report_progress) = (trial.inbox.clone(), trial.outbox.progress_reporter());
+    let inbox = trial.inbox.clone();
+    let report_progress = trial.outbox.progress_reporter();
     let is_interrupted = move || {
         report_progress();
         inbox.has_interrupt()

@@ -140,7 +140,8 @@ fn write_errors_are_returned() {
 #[test]
 fn writes_to_a_full_disk_are_repeated_until_the_callback_returns_false() {
     let fail = || Err(io::Error::from(io::ErrorKind::StorageFull));
-    let (mut tries, mut calls) = (0, 0);
+    let mut tries = 0;
+    let mut calls = 0;
     let mut on_full_disk = |_: &io::Error| {
         calls += 1;
         true

@@ -114,7 +114,8 @@ impl Run<'_> {
                 .served
                 .retain(|other| other.strong_count() > 0);
             self.started.clients.served.push(Arc::downgrade(&client));
-            let (own, clients) = (Arc::clone(&client), &self.started.clients);
+            let own = Arc::clone(&client);
+            let clients = &self.started.clients;
             let served = match (open, &clients.job) {
                 _ if clients.served.len() > CLIENTS_MAX => Err(io::Error::other(format!(
                     "it has {CLIENTS_MAX} connections, the maximum"
@@ -218,7 +219,8 @@ impl Run<'_> {
         let server = TcpStream::connect_timeout(&own.local, HANGUP_GRACE)?;
         server.set_nodelay(true)?;
         client.send(&FromTrial::Ready);
-        let (input, to_server) = (client.stream.try_clone()?, server.try_clone()?);
+        let input = client.stream.try_clone()?;
+        let to_server = server.try_clone()?;
         Builder::new().spawn(move || {
             io::copy(&mut &input, &mut &to_server).and(to_server.shutdown(Shutdown::Write))
         })?;

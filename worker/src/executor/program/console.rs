@@ -57,7 +57,8 @@ impl Client {
 
     /// What is sent to a client that has gone is dropped.
     pub fn send(&self, message: &FromTrial) {
-        let (mut frame, _turn) = (Vec::new(), lock(&self.sending));
+        let mut frame = Vec::new();
+        let _turn = lock(&self.sending);
         let _ = encode(message, &mut frame).map(|()| (&self.stream).write_all(&frame));
     }
 
@@ -101,7 +102,9 @@ impl Console {
                 vec![master.as_fd().try_clone_to_owned()?],
             )
         } else {
-            let (input, output, errors) = (io::pipe()?, io::pipe()?, io::pipe()?);
+            let input = io::pipe()?;
+            let output = io::pipe()?;
+            let errors = io::pipe()?;
             command.stdin(input.0).stdout(output.1).stderr(errors.1);
             (input.1.into(), vec![output.0.into(), errors.0.into()])
         };
@@ -131,11 +134,9 @@ impl Console {
             .into_iter()
             .zip([FromTrial::Output, FromTrial::Errors])
         {
-            let (console, mut output, mut bytes) = (
-                Arc::clone(&console),
-                File::from(output),
-                vec![0; PIECE_BYTES_MAX],
-            );
+            let console = Arc::clone(&console);
+            let mut output = File::from(output);
+            let mut bytes = vec![0; PIECE_BYTES_MAX];
             Builder::new().spawn(move || {
                 while let Ok(count @ 1..) = output.read(&mut bytes) {
                     console.client().send(&frame(bytes[..count].to_vec()));
@@ -149,10 +150,8 @@ impl Console {
     /// Gives the command to this client, in place of an earlier one.
     pub fn serve(self: &Arc<Console>, client: Arc<Client>) -> io::Result<()> {
         client.send(&FromTrial::Ready);
-        let (console, earlier) = (
-            Arc::clone(self),
-            std::mem::replace(&mut *lock(&self.client), Arc::clone(&client)),
-        );
+        let console = Arc::clone(self);
+        let earlier = std::mem::replace(&mut *lock(&self.client), Arc::clone(&client));
         if !Arc::ptr_eq(&earlier, &client) {
             let _ = earlier.stream.shutdown(Shutdown::Both);
         }

@@ -151,7 +151,8 @@ impl Folder {
     /// - `owns_work`: otherwise that member puts the files into the working directory.
     pub fn take_checkpoint(&self, from_spool: &Path, owns_work: bool) -> io::Result<()> {
         let both = |name: &str| (from_spool.join(name), self.spool.join(name));
-        let ((saved, own_saved), (beside, own_beside)) = (both(UNPACKED), both(UNPACKED_BESIDE));
+        let (saved, own_saved) = both(UNPACKED);
+        let (beside, own_beside) = both(UNPACKED_BESIDE);
         // The first member on each worker has its own files, also if the machine has several workers.
         if own_saved.exists() && owns_work {
             return Ok(());
@@ -173,7 +174,8 @@ impl Folder {
     /// Returns the unpacked file or folder, or the folder with all of them if there are several. One that has an origin is
     /// put back there.
     pub fn place_checkpoint(&self) -> io::Result<(PathBuf, Option<Origin>)> {
-        let (unpacked, beside) = (self.spool.join(UNPACKED), self.spool.join(UNPACKED_BESIDE));
+        let unpacked = self.spool.join(UNPACKED);
+        let beside = self.spool.join(UNPACKED_BESIDE);
         let origin = Origin::take(&beside)?;
         if beside.exists() {
             move_into(&beside, &self.work)?;
@@ -229,7 +231,8 @@ pub(super) fn copy_with(
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (path, to) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let to = to.join(entry.file_name());
         match entry.file_type()?.is_dir() {
             true => copy_with(&path, &to, copy_one)?,
             false => copy_one(&path, &to)?,

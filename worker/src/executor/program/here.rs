@@ -42,10 +42,8 @@ impl Earlier {
 
 /// The files that `keep` names.
 pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
-    let (mut patterns, mut roots) = (
-        GitignoreBuilder::new("."),
-        std::collections::BTreeSet::new(),
-    );
+    let mut patterns = GitignoreBuilder::new(".");
+    let mut roots = std::collections::BTreeSet::new();
     for pattern in keep {
         let pattern = pattern
             .strip_prefix('.')
@@ -95,11 +93,9 @@ pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
 impl Run<'_> {
     /// Must be called when a program in place has ended, before its files are stored.
     pub(super) fn move_out(&self) {
-        let (folder, earlier, outbox) = (
-            &self.started.folder,
-            &self.started.earlier,
-            &self.trial.outbox,
-        );
+        let folder = &self.started.folder;
+        let earlier = &self.started.earlier;
+        let outbox = &self.trial.outbox;
         if let Some(name) = earlier.strays(folder).keys().next() {
             let trial = &self.trial.begin.order.label;
             outbox.warn("earlier-folder", &format!("{trial} has saved {name} beside the copy that {{resume}} named. Such files are no checkpoints, and are not in your folder: fetch them with bonfire trial artifact get {trial} . FOLDER, and give the script a fixed folder for its saves"));
@@ -117,7 +113,8 @@ impl Run<'_> {
 
 /// Copies the matches of `keep` that have changed, so that they become artifacts.
 fn copy_kept(folder: &Folder, keep: &[String], earlier: &Earlier) -> io::Result<()> {
-    let (strays, mut result) = (earlier.strays(folder), Ok(()));
+    let strays = earlier.strays(folder);
+    let mut result = Ok(());
     for (name, _) in matches(&folder.work, keep)?
         .iter()
         // A stray file exists nowhere else, while the file in the user's folder stays.

@@ -356,7 +356,8 @@ impl<'a> Run<'a> {
         let values = &mut self.objective_values;
         let value = is_kept.then(|| values.save(at.step, epoch)).flatten();
         let value = value.filter(|_| !self.evaluations.is_cut_short(at.step));
-        let (trial, number) = (self.trial, self.checkpoints);
+        let trial = self.trial;
+        let number = self.checkpoints;
         let pending = || PendingCheckpoint::new(trial, number, at, value);
         match shard {
             Some(shard) => {

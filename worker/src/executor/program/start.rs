@@ -266,7 +266,8 @@ impl<'a> Launch<'a> {
         restored: Option<Origin>,
         link: Option<(Link, Phase)>,
     ) -> io::Result<(Option<Watched>, Option<Team>)> {
-        let (trial, program) = (self.trial, self.program);
+        let trial = self.trial;
+        let program = self.program;
         // Otherwise they have only met to restore the checkpoint.
         let link = link.filter(|_| self.is_shared() || !program.checkpoint_files.is_empty());
         let team = |service| link.map(|link| Team::start(trial, link, service));
@@ -359,7 +360,8 @@ impl<'a> Launch<'a> {
             }
         };
         let executable = command.get_program().to_owned();
-        let (trial, secrets) = (self.trial, self.secrets.clone());
+        let trial = self.trial;
+        let secrets = self.secrets.clone();
         let started = match preloader {
             _ if self.program.console => Child::start_with(
                 |_| clients.start_job(trial, command),

@@ -100,7 +100,8 @@ impl Board {
 impl Phase {
     /// The function that cancels the calls of a link. While it waits for the others to unpack their files, the attempt makes progress.
     pub fn canceller(&self, trial: &Trial<'_>) -> Box<dyn Fn() -> bool + Send> {
-        let (phase, inbox) = (self.clone(), trial.inbox.clone());
+        let phase = self.clone();
+        let inbox = trial.inbox.clone();
         let progress = trial.outbox.progress_reporter();
         Box::new(move || {
             if phase.has_started.load(Ordering::Relaxed) {

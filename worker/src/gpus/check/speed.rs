@@ -218,7 +218,8 @@ mod tests {
             };
             test.step().unwrap()
         };
-        let (exact, mut rounded) = (step(Precision::F32), step(Precision::Bf16));
+        let exact = step(Precision::F32);
+        let mut rounded = step(Precision::Bf16);
         let problem =
             |found: &Trained| Differences::between(found, &exact).problem(Precision::Bf16, 1.0);
         assert_eq!(problem(&rounded), None);

@@ -30,7 +30,8 @@ pub(super) fn separate_incomplete(
     missing: &[Digest],
 ) -> (Vec<Numbered>, Vec<MissingBlobs>) {
     let is_missing = |digest: &Digest| missing.binary_search(digest).is_ok();
-    let (mut complete, mut incomplete) = (Vec::new(), Vec::new());
+    let mut complete = Vec::new();
+    let mut incomplete = Vec::new();
     for (sequence, mut event) in events {
         let digests = |blobs: Vec<BlobRef>| blobs.into_iter().map(|blob| blob.digest);
         let lacking: Option<Vec<Digest>> =

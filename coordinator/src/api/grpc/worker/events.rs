@@ -27,7 +27,8 @@ pub(super) struct EventChecks {
 
 impl EventChecks {
     pub(super) async fn pass_on(&mut self, session: &Session, events: Vec<Numbered>) {
-        let (worker, deadline) = (session.worker, Instant::now() + WAIT_MAX);
+        let worker = session.worker;
+        let deadline = Instant::now() + WAIT_MAX;
         let mut without_blobs = Vec::new();
         for (sequence, event) in events {
             if blobs_of(&event).is_some_and(|blobs| blobs.is_empty()) {
@@ -84,7 +85,8 @@ impl EventChecks {
 /// told to upload these again. An event about prepared data with missing blobs is passed on without the manifest, so the data will be
 /// prepared again. Kept files without a blob are left out.
 async fn check_and_pass_on(session: Session, event: Numbered) -> bool {
-    let (context, worker) = (&session.context, session.worker);
+    let context = &session.context;
+    let worker = session.worker;
     let _guard = context.blobs.checks.begin().await;
     let blobs = blobs_of(&event.1).unwrap_or_default();
     // The log would refuse a checkpoint with these, and their deletion needs the store.

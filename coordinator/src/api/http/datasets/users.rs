@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn retraining_uses_its_datasets_and_views() {
-        let (valid, other) = (Digest::of(b"valid"), Digest::of(b"other"));
+        let valid = Digest::of(b"valid");
+        let other = Digest::of(b"other");
         let spec = json!({ "data": { "join": ["view"] } }).to_string();
         let retrain =
             json!({ "spec": spec, "dataset": "a", "valid": format!("v@{}", valid.hex()) });

@@ -185,7 +185,8 @@ fn from_query(query: &str) -> Map<String, Value> {
     for part in query.split('&').filter(|part| !part.is_empty()) {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
         let decode = |text: &str| crate::access::paths::decode(&text.replace('+', " "));
-        let (name, value) = (decode(name), Value::String(decode(value)));
+        let name = decode(name);
+        let value = Value::String(decode(value));
         match fields.get_mut(&name) {
             None => _ = fields.insert(name, value),
             Some(Value::Array(items)) => items.push(value),
@@ -228,7 +229,8 @@ mod tests {
     #[test]
     fn long_values_are_shortened() {
         for (value, expected) in [("äöü", "äö"), ("äö", "äö"), ("", "")] {
-            let (key, value) = (String::new(), value.to_owned());
+            let key = String::new();
+            let value = value.to_owned();
             let mut pairs = [Pair { key, value }];
             shorten(&mut pairs, 2);
             assert_eq!(pairs[0].value, expected);

@@ -84,7 +84,8 @@ async fn upload(
     check_path(&path).map_err(IntoResponse::into_response)?;
     // The write checks this too, but only after the upload.
     if let Some(who) = submitter() {
-        let (file, run) = (path.clone(), calling_run());
+        let file = path.clone();
+        let run = calling_run();
         let checked = context
             .runs
             .read(move |db| check_file(db, &who, run.as_deref(), &file));
@@ -126,7 +127,8 @@ async fn upload(
 
 /// Stores a body on a majority of the coordinators. The inner error says why the body is not complete.
 async fn store_on_disk(context: &Context, body: Body) -> Result<Result<BlobRef, Upload>, Failure> {
-    let (blobs, bytes_max) = (context.runs.files().clone(), context.limits.blob_bytes_max);
+    let blobs = context.runs.files().clone();
+    let bytes_max = context.limits.blob_bytes_max;
     // The digest is only known after the upload. Until then, the digest of a random id names the partial file.
     let id = new_id()?;
     let stored = spawn_blocking(move || {

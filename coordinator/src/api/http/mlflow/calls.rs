@@ -78,7 +78,8 @@ impl Call<'_> {
     }
 
     pub async fn experiments(&self, method: &str, call: &str) -> CallResult {
-        let (arguments, time) = (&self.arguments, self.now);
+        let arguments = &self.arguments;
+        let time = self.now;
         match (method, call) {
             ("GET", "get-by-name") => {
                 let name = arguments.required_text("experiment_name")?;
@@ -123,7 +124,8 @@ impl Call<'_> {
                 }
             }
             ("POST", "delete" | "restore") => {
-                let (id, is_deleted) = (self.experiment_id()?, call == "delete");
+                let id = self.experiment_id()?;
+                let is_deleted = call == "delete";
                 let write = Write::StageExperiment {
                     id,
                     is_deleted,
@@ -178,7 +180,8 @@ impl Call<'_> {
                 Ok(Some(json!({ "run_info": read.await? })))
             }
             ("POST", "delete" | "restore") => {
-                let (id, is_deleted) = (arguments.run()?, call == "delete");
+                let id = arguments.run()?;
+                let is_deleted = call == "delete";
                 let time = self.now;
                 self.write(Write::StageRun {
                     id,
@@ -188,7 +191,9 @@ impl Call<'_> {
                 .await
             }
             ("POST", "log-batch" | "log-metric" | "log-parameter" | "set-tag") => {
-                let (mut metrics, mut parameters, mut tags) = (vec![], vec![], vec![]);
+                let mut metrics = vec![];
+                let mut parameters = vec![];
+                let mut tags = vec![];
                 let pair = || {
                     Ok::<_, Failure>(runs::Pair {
                         key: arguments.required_text("key")?,
@@ -216,11 +221,13 @@ impl Call<'_> {
                 self.write(write).await
             }
             ("POST", "delete-tag") => {
-                let (run, key) = (arguments.run()?, arguments.required_text("key")?);
+                let run = arguments.run()?;
+                let key = arguments.required_text("key")?;
                 self.write(Write::RemoveTag { run, key }).await
             }
             ("POST", "search") => {
-                let (ids, search) = (self.experiment_ids()?, self.search("run_view_type")?);
+                let ids = self.experiment_ids()?;
+                let search = self.search("run_view_type")?;
                 let read = self.runs.read(move |db| runs::runs(db, &ids, &search));
                 Ok(Some(page("runs", read.await?)))
             }
@@ -245,7 +252,8 @@ impl Call<'_> {
                 self.write(write).await
             }
             ("POST", "log-model") => {
-                let (run, json) = (arguments.run()?, arguments.required_text("model_json")?);
+                let run = arguments.run()?;
+                let json = arguments.required_text("model_json")?;
                 self.write(Write::Logged(LoggedWrite::Record { run, json }))
                     .await
             }
@@ -263,14 +271,13 @@ impl Call<'_> {
 
     /// All values of a metric. Those of a trial are in the tracker, not in the database of runs.
     pub async fn history(&self, context: &Context) -> CallResult {
-        let (run, key) = (
-            self.arguments.run()?,
-            self.arguments.required_text("metric_key")?,
-        );
+        let run = self.arguments.run()?;
+        let key = self.arguments.required_text("metric_key")?;
         let limit = self.arguments.integer("max_results")?;
         let limit = limit.and_then(|limit| usize::try_from(limit).ok());
         let from = self.arguments.text("page_token").unwrap_or_default();
-        let (id, wanted) = (run.clone(), key.clone());
+        let id = run.clone();
+        let wanted = key.clone();
         let read = self.runs.read(move |db| {
             let found = runs::history(db, &id, &wanted, limit, &from)?;
             let trial = match found.entries.is_empty() {
@@ -300,10 +307,8 @@ impl Call<'_> {
 
     /// Lists the files in a folder of a run.
     pub async fn files(&self) -> CallResult {
-        let (run, folder) = (
-            self.arguments.run()?,
-            self.arguments.text("path").unwrap_or_default(),
-        );
+        let run = self.arguments.run()?;
+        let folder = self.arguments.text("path").unwrap_or_default();
         let read = self.runs.read(move |db| {
             let root = runs::run_info(db, &run)?.artifact_uri;
             let root_path = root.trim_start_matches("mlflow-artifacts:/");

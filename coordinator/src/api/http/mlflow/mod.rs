@@ -115,7 +115,8 @@ async fn answer(
     if name == "runs/log-batch"
         && let Ok(MetricsBatch { run_id, metrics }) = serde_json::from_slice(body)
     {
-        let (parameters, tags) = (Vec::new(), Vec::new());
+        let parameters = Vec::new();
+        let tags = Vec::new();
         let write = Write::Log {
             run: run_id,
             metrics,

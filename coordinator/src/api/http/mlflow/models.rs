@@ -67,7 +67,8 @@ impl Call<'_> {
     }
 
     pub async fn logged_models(&self, method: &str, call: &[&str]) -> CallResult {
-        let (arguments, time) = (&self.arguments, self.now);
+        let arguments = &self.arguments;
+        let time = self.now;
         match (method, call) {
             ("POST", []) => {
                 let id = format!("m-{}", new_id()?);
@@ -86,7 +87,8 @@ impl Call<'_> {
                 self.logged_model(id).await
             }
             ("POST", ["search"]) => {
-                let (ids, mut search) = (self.experiment_ids()?, self.search("view_type")?);
+                let ids = self.experiment_ids()?;
+                let mut search = self.search("view_type")?;
                 let orders = arguments.items("order_by").iter().filter_map(order);
                 (search.order, search.order_datasets) = orders.unzip();
                 let datasets = arguments.items("datasets").iter().map(dataset);
@@ -105,7 +107,8 @@ impl Call<'_> {
                     .await
             }
             ("DELETE", [id, "tags", key @ ..]) => {
-                let (id, key) = ((*id).to_owned(), decode(&key.join("/")));
+                let id = (*id).to_owned();
+                let key = decode(&key.join("/"));
                 self.write(Write::Logged(LoggedWrite::RemoveTag { id, key }))
                     .await
             }
@@ -126,7 +129,8 @@ impl Call<'_> {
     }
 
     pub async fn models(&self, method: &str, call: &str) -> CallResult {
-        let (arguments, time) = (&self.arguments, self.now);
+        let arguments = &self.arguments;
+        let time = self.now;
         let name = || arguments.required_text("name");
         match (method, call) {
             ("POST", "create") => {
@@ -173,7 +177,8 @@ impl Call<'_> {
             ("DELETE", "delete") => self.change(ModelWrite::Delete { name: name()? }).await,
             ("POST", "set-tag") | ("DELETE", "delete-tag") => self.tag(None, call).await,
             ("GET", "alias") => {
-                let (name, alias) = (name()?, arguments.required_text("alias")?);
+                let name = name()?;
+                let alias = arguments.required_text("alias")?;
                 let read = self
                     .runs
                     .read(move |db| Version::by_alias(db, &name, &alias));
@@ -203,7 +208,8 @@ impl Call<'_> {
                 })
             }
             ("GET" | "POST", "get-latest-versions") => {
-                let (name, stages) = (name()?, arguments.texts("stages"));
+                let name = name()?;
+                let stages = arguments.texts("stages");
                 let read = self.runs.read(move |db| runs::model(db, &name));
                 let mut versions = read.await?.latest_versions;
                 versions.retain(|found| {
@@ -232,7 +238,8 @@ impl Call<'_> {
     }
 
     pub async fn versions(&self, method: &str, call: &str) -> CallResult {
-        let (arguments, time) = (&self.arguments, self.now);
+        let arguments = &self.arguments;
+        let time = self.now;
         let named = || {
             Ok::<_, Failure>((
                 arguments.required_text("name")?,

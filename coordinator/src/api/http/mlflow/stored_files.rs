@@ -19,7 +19,8 @@ pub(super) async fn upload(
 ) -> Result<Result<BlobRef, Upload>, StoreFault> {
     // The names of the objects contain the digest, so the file waits on the disk until that is known.
     let file = tempfile::tempfile_in(&context.data).map_err(StoreFault::unavailable)?;
-    let (mut file, mut hash) = (tokio::fs::File::from_std(file), blake3::Hasher::new());
+    let mut file = tokio::fs::File::from_std(file);
+    let mut hash = blake3::Hasher::new();
     loop {
         let chunk = match next_chunk(&mut body).await {
             Ok(chunk) => chunk,

@@ -31,10 +31,12 @@ pub(super) fn list(archive: &[u8]) -> io::Result<Vec<StoredFile>> {
 }
 
 pub(super) fn diff(old: &[u8], new: &[u8]) -> io::Result<Vec<FileDiff>> {
-    let (before, after) = (read(old, &BTreeSet::new())?, read(new, &BTreeSet::new())?);
+    let before = read(old, &BTreeSet::new())?;
+    let after = read(new, &BTreeSet::new())?;
     let names = before.keys().chain(after.keys());
     let changed = BTreeSet::from_iter(names.filter(|name| before.get(*name) != after.get(*name)));
-    let (old, new) = (read(old, &changed)?, read(new, &changed)?);
+    let old = read(old, &changed)?;
+    let new = read(new, &changed)?;
     let deadline = Instant::now() + SEARCH_TIME_MAX;
     let compare = |name: &String| {
         let sides = [old.get(name), new.get(name)];
@@ -63,7 +65,8 @@ pub(super) fn diff(old: &[u8], new: &[u8]) -> io::Result<Vec<FileDiff>> {
 
 /// `wanted`: the files whose text is needed.
 fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<String, Entry>> {
-    let (mut entries, mut room) = (BTreeMap::new(), TEXTS_BYTES_MAX);
+    let mut entries = BTreeMap::new();
+    let mut room = TEXTS_BYTES_MAX;
     if archive.is_empty() {
         return Ok(entries);
     }
@@ -73,12 +76,11 @@ fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<Strin
         if !file.header().entry_type().is_file() {
             continue;
         }
-        let (name, bytes, mode) = (
-            file.path()?.display().to_string(),
-            file.size(),
-            file.header().mode()?,
-        );
-        let (mut hasher, mut text) = (blake3::Hasher::new(), None);
+        let name = file.path()?.display().to_string();
+        let bytes = file.size();
+        let mode = file.header().mode()?;
+        let mut hasher = blake3::Hasher::new();
+        let mut text = None;
         if wanted.contains(&name) && bytes <= TEXT_BYTES_MAX.min(room) {
             let mut content = Vec::new();
             file.read_to_end(&mut content)?;

@@ -49,7 +49,8 @@ pub(super) fn name_versions(
     let Some(data) = &mut spec.data else {
         return name_file_versions(spec, library).map(|()| None);
     };
-    let (mut training, mut problems) = (None, Vec::new());
+    let mut training = None;
+    let mut problems = Vec::new();
     match find(library, &data.dataset) {
         Ok((name, version)) => {
             data.dataset = format!("{name}@{}", version.short());
@@ -70,7 +71,8 @@ pub(super) fn name_versions(
 
 /// The same for `data.files`.
 fn name_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Problem>> {
-    let (mut versions, mut problems) = (Vec::new(), Vec::new());
+    let mut versions = Vec::new();
+    let mut problems = Vec::new();
     for source in spec.file_sources() {
         match find(library, source.text) {
             Ok((name, version)) => versions.push((

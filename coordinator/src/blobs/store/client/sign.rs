@@ -53,7 +53,8 @@ impl Signing {
 impl Client {
     /// Writes and reads the probe as clients will. If the store refuses that, no more addresses are signed.
     pub(super) async fn check_signed(&self, content: Bytes) {
-        let (signed, checksum) = (SignedClient::default(), checksum(&content));
+        let signed = SignedClient::default();
+        let checksum = checksum(&content);
         let mut problem = String::new();
         for attempt in 0..PROBE_ATTEMPTS {
             if attempt > 0 {

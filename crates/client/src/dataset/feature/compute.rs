@@ -298,7 +298,8 @@ impl ViewComputation<'_> {
         sql: &Sql,
         sources: &[(String, DatasetManifest)],
     ) -> Result<(), Error> {
-        let (view, time) = (self.view, quoted(&self.view.time));
+        let view = self.view;
+        let time = quoted(&self.view.time);
         let has_time = |(_, manifest): &&(String, DatasetManifest)| {
             manifest
                 .columns

@@ -60,7 +60,8 @@ fn keep_newest(joins: &mut Vec<(String, String)>) {
 
 /// The views `names` and those that they read, also through other views.
 fn with_inputs<'a>(views: &'a Views, names: &[String]) -> BTreeMap<&'a String, &'a StoredView> {
-    let (mut found, mut next) = (BTreeMap::new(), names.to_vec());
+    let mut found = BTreeMap::new();
+    let mut next = names.to_vec();
     while let Some(name) = next.pop() {
         if let Some((name, stored)) = views.get_key_value(&name)
             && found.insert(name, stored).is_none()
@@ -73,7 +74,8 @@ fn with_inputs<'a>(views: &'a Views, names: &[String]) -> BTreeMap<&'a String, &
 
 /// The view `name` and those that read it, also through other views.
 fn with_readers<'a>(views: &'a Views, name: &str) -> BTreeMap<&'a String, &'a StoredView> {
-    let (mut found, mut next) = (BTreeMap::new(), Vec::from_iter(views.get(name)));
+    let mut found = BTreeMap::new();
+    let mut next = Vec::from_iter(views.get(name));
     while let Some(stored) = next.pop() {
         let name = &stored.view.name;
         if found.insert(name, stored).is_none() {
@@ -146,7 +148,8 @@ fn check(views: &Views, name: &str, model: &ModelDescription) -> Result<(), Erro
 
 /// The view that a model joins and through which it needs the current definition of the view `name`. That may be `name` itself.
 pub fn needed_through(views: &Views, name: &str, model: &ModelDescription) -> Option<String> {
-    let (trained, readers) = (trained_definitions(views, model), with_readers(views, name));
+    let trained = trained_definitions(views, model);
+    let readers = with_readers(views, name);
     // If a view has changed already, its earlier file must be welcome.
     let is_current = |view: &str| {
         let current = views.get(view).map(|stored| stored.view.digest());

@@ -122,7 +122,8 @@ async fn add(
     let (result, matched) = bonfire_data::join(rows, time, &joined, &blob, folder)?;
     let rows = text::count(result.rows, "row");
     for (view, matched) in joined.iter().zip(matched) {
-        let (name, column) = (view.name, view.entity_column);
+        let name = view.name;
+        let column = view.entity_column;
         client.reporter.note(&format!(
             "{name}: found features for {matched} of {rows}, by the column {column}"
         ));

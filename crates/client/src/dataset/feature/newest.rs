@@ -46,7 +46,9 @@ pub async fn publish(
         api.change(Method::PUT, &path, &body).await
     };
     let now = documents::now().0 as f64 / 1e3;
-    let (mut rows, mut bytes, mut later) = (Vec::new(), 0, 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
+    let mut later = 0;
     for (entity, history) in histories(view, dataset, folder, now)? {
         for row in history.into_rows() {
             later += u64::from(row.since() > now);
@@ -67,7 +69,8 @@ pub async fn publish(
         }
     }
     if later > 0 {
-        let (name, rows) = (&view.name, text::count(later, "row"));
+        let name = &view.name;
+        let rows = text::count(later, "row");
         client.reporter.note(&format!(
             "{name}: {rows} with a time in the future (UTC) will be served only from that time on"
         ));

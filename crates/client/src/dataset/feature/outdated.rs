@@ -74,7 +74,8 @@ pub async fn update_readers(client: &Client, name: &str) -> Result<Vec<UpdatedVi
 fn find_outdated(inputs: &Inputs<'_>, newest: &BTreeMap<&str, &str>) -> Outdated {
     let mut outdated = Outdated::new();
     for view in inputs.keys() {
-        let (mut seen, mut next) = (BTreeSet::from([*view]), vec![*view]);
+        let mut seen = BTreeSet::from([*view]);
+        let mut next = vec![*view];
         while let Some(reader) = next.pop() {
             for (dataset, version) in inputs.get(reader).copied().into_iter().flatten() {
                 if newest

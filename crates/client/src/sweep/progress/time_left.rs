@@ -35,7 +35,8 @@ impl SweepProgress {
     fn epochs_left(&self) -> Option<(f64, f64)> {
         let trials = self.rungs.first()?.planned?;
         let end = self.rungs.last()?.at;
-        let (mut before, mut planned) = (0, 0.0);
+        let mut before = 0;
+        let mut planned = 0.0;
         for rung in &self.rungs {
             planned += (rung.at - before) as f64 * f64::from(rung.planned?);
             before = rung.at;

@@ -379,7 +379,8 @@ fn a_full_disk_that_is_only_reported_at_the_sync_loses_nothing() {
 
 /// Appends entries, stores snapshots and deletes old entries until the power fails. Then returns the last acknowledged entry and snapshot.
 fn write_until_failure(log: &mut DiskLog) -> Result<(), (u64, u64)> {
-    let (mut last, mut stored) = (0, 0);
+    let mut last = 0;
+    let mut stored = 0;
     for round in 0..6u64 {
         for _ in 0..4 {
             log.append(&[batch(last + 1, last + 1..=last + 1, 1)])

@@ -41,8 +41,9 @@ struct Setup {
 }
 
 fn start() -> Setup {
-    let ((appends_in, appends), (results, results_out), (reports_in, reports)) =
-        (channel(), channel(), channel());
+    let (appends_in, appends) = channel();
+    let (results, results_out) = channel();
+    let (reports_in, reports) = channel();
     let store = Scripted {
         appends: appends_in,
         results: results_out,

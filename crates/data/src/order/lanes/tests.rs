@@ -69,7 +69,8 @@ proptest! {
 
     #[test]
     fn shards_share_only_the_chunks_at_their_borders(order in orders(), bits in 0_u32..9) {
-        let (shards, epoch) = (1 << bits, order.epoch(1));
+        let shards = 1 << bits;
+        let epoch = order.epoch(1);
         let mut downloads = BTreeSet::new();
         for (batch, shard) in (0..order.batches.count).flat_map(|b| (0..shards).map(move |s| (b, s))) {
             for position in positions(&order.batches, batch, shard, shards) {
@@ -100,7 +101,8 @@ fn any_number_of_shards_downloads_the_rows_about_once() {
 #[test]
 fn batches_of_sorted_rows_have_as_many_classes_as_random_ones() {
     // 1,000 classes in 100 million rows, which are six windows.
-    let (rows, size) = (100_000_000, 4_096);
+    let rows = 100_000_000;
+    let size = 4_096;
     let batches = batches(rows, size, 1, false);
     let epoch = LaneOrder::new(batches, 4_096, Shuffle::Auto, 1)
         .unwrap()

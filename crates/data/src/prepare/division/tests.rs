@@ -52,7 +52,8 @@ fn images(folder: &std::path::Path, shades: &[u8]) -> DatasetManifest {
 fn images_in_parts_equal_those_of_one_machine() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    let (dataset, other) = (images(folder, &[1, 2, 3]), images(folder, &[4]));
+    let dataset = images(folder, &[1, 2, 3]);
+    let other = images(folder, &[4]);
     let blob = |digest: &Digest| folder.join(digest.hex());
     // With 80 pixels a side, decoded files have checksums.
     for (split, size, valid, is_damaged) in [
@@ -70,7 +71,8 @@ fn images_in_parts_equal_those_of_one_machine() {
             ..Preparation::of(&spec, dataset.version).unwrap()
         };
         let division = Division::of(&dataset, valid, &preparation).unwrap();
-        let (mut results, blobs) = (Vec::new(), Folder(folder.to_owned(), is_damaged));
+        let mut results = Vec::new();
+        let blobs = Folder(folder.to_owned(), is_damaged);
         for _ in division.steps() {
             let run = |number| {
                 let results = &results;

@@ -55,7 +55,8 @@ fn a_job_that_fails_loses_only_its_last_piece() {
             blob: &blob,
             stored,
         };
-        let (mut computed, mut pieces) = (0, Vec::new());
+        let mut computed = 0;
+        let mut pieces = Vec::new();
         let mut compute = |input, rows: usize| {
             computed += rows;
             let (BatchInput::Tokens(tokens), true) = (input, computed <= rows_max) else {
@@ -110,7 +111,8 @@ fn pieces_of_several_machines_equal_the_features_of_one() {
             .flat_map(|row| [row[0] as f32, rows as f32])
             .collect())
     };
-    let (out, mut keys) = (folder.path(), Vec::new());
+    let out = folder.path();
+    let mut keys = Vec::new();
     let division = crate::Division::of(&dataset, None, &preparation).unwrap();
     let piece = |number| {
         let mut store = |piece: &PreparedManifest| keys.push(piece.key);

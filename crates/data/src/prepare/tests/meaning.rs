@@ -83,7 +83,8 @@ fn training_has_one_category_for_all_spellings() {
         });
     let categories: Vec<String> = categories.collect();
     assert_eq!(categories, ["Private|State", "4|6|c", "False|t"]);
-    let (names, counts) = (vec!["high".into(), "low".into()], vec![2, 2]);
+    let names = vec!["high".into(), "low".into()];
+    let counts = vec![2, 2];
     assert_eq!(model.output, OutputShape::Classes { names, counts });
 }
 

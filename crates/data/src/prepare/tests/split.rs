@@ -49,7 +49,9 @@ fn rows_of_a_group_are_in_the_same_part() {
         let [train, valid, test] = parts(&data, &preparation);
         assert_eq!((train.len(), valid.len(), test.len()), (120, 40, 40));
         let groups = |rows: &[i64]| -> BTreeSet<i64> { rows.iter().map(|i| i * 7 % 20).collect() };
-        let (a, b, c) = (groups(&train), groups(&valid), groups(&test));
+        let a = groups(&train);
+        let b = groups(&valid);
+        let c = groups(&test);
         assert!(a.is_disjoint(&b) && b.is_disjoint(&c) && a.is_disjoint(&c));
         let [again, ..] = parts(&data, &preparation);
         assert_eq!(again, train);
@@ -138,10 +140,8 @@ pub(super) fn prepare_both(
     valid: &str,
 ) -> Result<(PreparedManifest, Prepared), DataError> {
     let types = [("y", ColumnKind::Categorical)];
-    let (data, valid) = (
-        TestDataset::csv(train, &types),
-        TestDataset::csv(valid, &types),
-    );
+    let data = TestDataset::csv(train, &types);
+    let valid = TestDataset::csv(valid, &types);
     for file in &valid.dataset.files {
         let name = file.blob.digest.hex();
         fs::copy(
@@ -225,7 +225,8 @@ fn datasets_with_several_blocks_are_prepared() {
             .map(|x| (f64::from(*x) * std + mean).round() as i64)
             .collect::<Vec<_>>()
     };
-    let (train_rows, valid_rows) = (original(&train), original(&valid));
+    let train_rows = original(&train);
+    let valid_rows = original(&valid);
     assert!(
         train_rows.is_sorted() && valid_rows.is_sorted(),
         "rows stay in their order"

@@ -27,7 +27,8 @@ fn encode(name: &str, text: &str, model: ModelColumns) -> (Vec<f32>, Vec<i32>) {
     let path = directory.path().join(name);
     fs::write(&path, text).unwrap();
     let mut rows = EncodedRows::open(&path, model, true).unwrap();
-    let (mut values, mut found) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut found = Vec::new();
     while let Some(batch) = rows.next_block().unwrap() {
         let (Input::Values(input), Target::Classes(target)) = (batch.input, batch.target) else {
             panic!()
@@ -238,7 +239,8 @@ fn fast_and_general_encoding_agree() {
     let encoder = RequestEncoder::new(columns.clone());
     assert!(encoder.encode_fast(&numbers).is_some());
     assert!(encoder.encode_fast(&texts).is_none());
-    let (encode_fast, table) = (encoder.encode(numbers), encoder.encode(texts));
+    let encode_fast = encoder.encode(numbers);
+    let table = encoder.encode(texts);
     assert_eq!(encode_fast.unwrap(), table.unwrap());
     // A town that does not occur in the training data sets none of the features.
     let unknown = request(&columns, vec![row(json!(1), "rome")]).unwrap();

@@ -135,7 +135,8 @@ impl<'a> FirstRow<'a> {
         let first = self.cells[column].trim();
         let letters = |text: &'_ str| text.replace(|c: char| c.is_ascii_digit(), "");
         let has_digits = |text: &str| text.contains(|c: char| c.is_ascii_digit());
-        let (first_letters, first_extension) = (letters(first), extension(first));
+        let first_letters = letters(first);
+        let first_extension = extension(first);
         self.values(column).any(|cell| match first_extension {
             Some(_) => extension(cell) == first_extension,
             None => has_digits(cell) == has_digits(first) && letters(cell) == first_letters,

@@ -74,7 +74,8 @@ impl Start {
 
     /// Reads on until a row has a value in this column. Rows that cannot be parsed end the search; the import reports them.
     pub fn has_value_in(mut self, column: usize) -> bool {
-        let (mut record, mut rows) = (ByteRecord::new(), 0);
+        let mut record = ByteRecord::new();
+        let mut rows = 0;
         while self.parser.read_byte_record(&mut record).unwrap_or(false) {
             self.parser.get_mut().next_row();
             rows += 1;
@@ -103,7 +104,8 @@ fn skip_lines(text: Box<dyn Read>, lines: u32) -> io::Result<Box<dyn Read>> {
 
 /// Reads the beginning of a text. Also returns whether that is all of it.
 fn read_sample(text: &mut dyn Read) -> io::Result<(Vec<u8>, bool)> {
-    let (mut sample, mut lines) = (Vec::new(), 0);
+    let mut sample = Vec::new();
+    let mut lines = 0;
     while lines < SAMPLE_LINES_MIN && (sample.len() as u64) < ROW_BYTES_MAX {
         let before = sample.len();
         let read = text.take(SAMPLE_BYTES).read_to_end(&mut sample)?;

@@ -50,10 +50,8 @@ pub fn image_sets(folder: &Path) -> Option<ImageSets> {
     if validation.is_none() && (others.iter().any(is_table) || labelled().any(is_elsewhere)) {
         return None;
     }
-    let (training, validation) = (
-        folder.join(training),
-        validation.map(|(set, _)| folder.join(set)),
-    );
+    let training = folder.join(training);
+    let validation = validation.map(|(set, _)| folder.join(set));
     let is_in_set = |image: &Path| {
         let mut sets = std::iter::once(&training).chain(&validation);
         sets.any(|set| image.starts_with(set))

@@ -16,7 +16,8 @@ fn later_files_may_have_new_columns() {
 #[test]
 fn new_columns_may_come_after_many_rows_or_be_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let (folder, files) = (directory.path(), directory.path().join("d"));
+    let folder = directory.path();
+    let files = directory.path().join("d");
     fs::create_dir(&files).unwrap();
     fs::write(files.join("a.csv"), format!("x\n{}", "1\n".repeat(5_000))).unwrap();
     fs::write(files.join("b.csv"), "x,y\n1,ulm\n").unwrap();

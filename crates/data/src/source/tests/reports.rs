@@ -165,7 +165,8 @@ fn errors_and_notices_quote_only_the_beginning_of_a_value() {
 
 #[test]
 fn each_pass_over_a_folder_of_images_reports_its_progress_and_can_be_cancelled() {
-    let (folder, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let out = tempfile::tempdir().unwrap();
     for name in ["a.png", "b.png", "c.png"] {
         image::GrayImage::new(1, 1)
             .save(folder.path().join(name))

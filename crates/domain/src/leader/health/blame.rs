@@ -186,7 +186,8 @@ impl Ledger {
         incident: &Incident,
         works: bool,
     ) -> bool {
-        let (worker, sweep) = (incident.site.worker, id.trial.sweep);
+        let worker = incident.site.worker;
+        let sweep = id.trial.sweep;
         let was_quarantined = |scope| self.quarantines.contains_key(&(worker, scope));
         let mut confirmed = 0;
         let speaks_against = |(other_id, other): (&AttemptId, &Incident)| {
@@ -218,7 +219,8 @@ impl Ledger {
         }
         let is_recent = |all: &Vec<&Incident>| {
             let ages = all.iter().map(|one| self.now.since(one.at));
-            let (latest, first) = (ages.clone().min().unwrap_or(0), ages.max().unwrap_or(0));
+            let latest = ages.clone().min().unwrap_or(0);
+            let first = ages.max().unwrap_or(0);
             all.len() >= SWEEP_TRIALS && latest < (first - latest).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)
         };
         by_worker
@@ -307,7 +309,8 @@ impl Ledger {
             (all, trials.len(), sweeps.len())
         };
         let (mut all, trials, sweeps) = confirmed(&|_, one| !one.others_ran);
-        let (mut sweep, mut who) = (None, format!("{trials} trials of {sweeps} sweeps"));
+        let mut sweep = None;
+        let mut who = format!("{trials} trials of {sweeps} sweeps");
         if trials < QUARANTINE_TRIALS || sweeps < 2 {
             let (own, trials, _) = confirmed(&|other, _| other.trial.sweep == id.trial.sweep);
             if trials < SWEEP_TRIALS {
@@ -345,7 +348,8 @@ impl Ledger {
 
     /// Begins a quarantine, or widens one that has not ended.
     pub(in crate::leader) fn quarantine(&mut self, charge: Charge, since: WallMs) {
-        let (key, began) = ((charge.site.worker, charge.sweep), self.now);
+        let key = (charge.site.worker, charge.sweep);
+        let began = self.now;
         let length_ms = match self.quarantines.get_mut(&key) {
             None => QUARANTINE_MS,
             Some(last) if began.since(last.began) < last.length_ms => {

@@ -73,7 +73,8 @@ impl Leader {
     fn quarantines<'a>(&'a self, cluster: &'a Cluster) -> Vec<Hold<'a>> {
         let mut holds = Vec::new();
         for one in self.health.ledger.quarantines() {
-            let (site, sweep) = (&one.charge.site, one.charge.sweep);
+            let site = &one.charge.site;
+            let sweep = one.charge.sweep;
             let Some(worker) = cluster.worker(site.worker) else {
                 continue;
             };

@@ -266,7 +266,8 @@ impl Leader {
         mut incident: Incident,
         needs_excuse: bool,
     ) -> Option<()> {
-        let (sweep, ledger) = (cluster.sweep(id.trial.sweep)?, &self.health.ledger);
+        let sweep = cluster.sweep(id.trial.sweep)?;
+        let ledger = &self.health.ledger;
         let earlier = ledger.of_trial(id.trial).map(|(_, one)| one);
         let earlier: Vec<&Incident> = earlier.filter(|one| one.is_undecided()).collect();
         let can_move = |latest: &Incident| {
@@ -311,7 +312,8 @@ impl Leader {
     /// Whether another trial has failed on the same GPU before, while another GPU of the worker did better. Without that sign, the failure
     /// of a sweep's trial on the only machine counts.
     fn is_gpu_suspect(&self, cluster: &Cluster, id: AttemptId, incident: &Incident) -> bool {
-        let (ledger, site) = (&self.health.ledger, &incident.site);
+        let ledger = &self.health.ledger;
+        let site = &incident.site;
         let workers = cluster.worker(site.worker).into_iter();
         let running = workers.flat_map(|worker| cluster.running_on(worker));
         let on_other_gpus = running.filter(|(other, sweep, _)| {
@@ -343,7 +345,8 @@ impl Leader {
         let Some(started) = started.filter(|_| !self.health.ledger.is_empty()) else {
             return vec![];
         };
-        let (sites, mut commands) = (sites_of(cluster, id), Vec::new());
+        let sites = sites_of(cluster, id);
+        let mut commands = Vec::new();
         for id in self.health.ledger.record_success(id, &sites, started) {
             let ledger = &self.health.ledger;
             if ledger.incidents.get(&id).is_some_and(|one| !one.is_excused) {
@@ -424,7 +427,8 @@ impl Leader {
 
     /// The attempts that run well, on workers or of trials with incidents.
     fn well_running(&mut self, time: Time, cluster: &Cluster) -> BTreeSet<AttemptId> {
-        let (workers, mut found) = (self.health.ledger.workers(), BTreeSet::new());
+        let workers = self.health.ledger.workers();
+        let mut found = BTreeSet::new();
         for worker in cluster.workers() {
             for (_, id) in worker.attempts() {
                 let ledger = &self.health.ledger;
@@ -448,7 +452,8 @@ impl Leader {
             let incidents = self.health.ledger.incidents.values_mut();
             incidents.for_each(|one| one.awaits_repair = false);
         }
-        let (health, mut decided) = (&self.health, Vec::new());
+        let health = &self.health;
+        let mut decided = Vec::new();
         for (id, one) in &health.ledger.incidents {
             let sweep = cluster.sweep(id.trial.sweep);
             if let Some(sweep) = sweep.filter(|_| one.is_excused && one.verdict == Verdict::Open) {

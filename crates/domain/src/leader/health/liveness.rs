@@ -213,7 +213,8 @@ impl Leader {
         info: WorkerInfo,
         first_unacknowledged: u64,
     ) -> Action {
-        let (worker, mut commands) = (info.worker, self.give_back(time, cluster, &info));
+        let worker = info.worker;
+        let mut commands = self.give_back(time, cluster, &info);
         let join = Command::Join {
             info,
             first_unacknowledged,

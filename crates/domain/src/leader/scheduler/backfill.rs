@@ -57,7 +57,9 @@ impl Leader {
         for (trial, place) in self.pending.values().flat_map(|pending| &pending.starts) {
             starts.entry(*trial).or_default().push(place.clone());
         }
-        let (mut holders, mut running, mut trials) = (Vec::new(), Vec::new(), Vec::new());
+        let mut holders = Vec::new();
+        let mut running = Vec::new();
+        let mut trials = Vec::new();
         let mut add = |sweep: &'a Sweep, places: Vec<Place>, trial: Option<&'a Trial>, counts| {
             if let Some(rank) = self.agenda.rank(sweep.id).filter(|_| counts) {
                 running.push(Running {
@@ -150,7 +152,8 @@ impl<'a> Round<'a> {
         {
             return false;
         }
-        let (now, limit) = (self.time.wall.0, sweep.spec.limits.time);
+        let now = self.time.wall.0;
+        let limit = sweep.spec.limits.time;
         let ends_in_time = limit.is_some_and(|limit| now.saturating_add(limit.0) <= wait.until.0);
         // Most jobs have no useful limit. The guess is only trusted beside a long job, so short ones alone cannot keep the slots busy.
         let seems_to = wait.seems_long && usage.seems_short(sweep);
@@ -182,7 +185,8 @@ impl<'a> Round<'a> {
         let (chosen, mut groups) = self.decide_room(sweep, load, candidates, 1);
         let places = groups.pop()?;
         ends.retain(|(_, index)| chosen.contains(index));
-        let (now, short_ms) = (self.time.wall.0, self.leader.config.short_ms);
+        let now = self.time.wall.0;
+        let short_ms = self.leader.config.short_ms;
         let is_long = |(end, index): &(WallMs, usize)| {
             let ran_ms = now.saturating_sub(self.start_of(&self.holders[*index]).0);
             ran_ms >= short_ms && end.0.saturating_sub(now) >= short_ms

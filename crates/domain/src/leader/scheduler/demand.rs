@@ -27,7 +27,8 @@ impl Leader {
                 *queued.entry(id.trial.sweep).or_default() += 1;
             }
         }
-        let (mut demands, mut promised) = (Vec::new(), BTreeMap::new());
+        let mut demands = Vec::new();
+        let mut promised = BTreeMap::new();
         for sweep in sweeps.filter(|sweep| sweep.runs_on_workers()) {
             let queued = queued.get(&sweep.id).copied().unwrap_or(0);
             let promised: &mut u64 = promised.entry(Account::of(sweep)).or_default();
@@ -62,10 +63,8 @@ impl Leader {
     /// - `queued`: its attempts that wait behind others on a slot. They would move to a free one.
     fn demands(&self, cluster: &Cluster, sweep: &Sweep, queued: usize) -> Vec<Demand> {
         let resources = &sweep.spec.resources;
-        let (min, max) = (
-            usize::from(resources.min_workers()),
-            usize::from(resources.workers),
-        );
+        let min = usize::from(resources.min_workers());
+        let max = usize::from(resources.workers);
         let demand = |members, group, save_ms| Demand {
             sweep: sweep.name.clone(),
             spec: sweep.spec.clone(),

@@ -92,7 +92,8 @@ impl Leader {
         let earlier = (&trial.history[..], &Crowding::new());
         let slots = take_slots(cluster, &sweep.spec, load, &mut free, earlier);
         let slots = slots.filter(|slots| slots.len() <= self.members_allowed(cluster, sweep, 0))?;
-        let (attempt, at) = (trial.attempt.next(), time.wall);
+        let attempt = trial.attempt.next();
+        let at = time.wall;
         let trial = sweep.id_of(next.number);
         let commands = vec![
             Command::PromoteEarly { trial, at },

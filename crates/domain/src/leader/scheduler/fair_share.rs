@@ -145,7 +145,8 @@ impl Position {
 
     /// Whether this running trial should make way for a waiting one. Ties never count, or the two would interrupt each other in turn.
     pub(in crate::leader) fn yields_to(&self, waiting: &Position) -> bool {
-        let (own, other) = (self.spot, waiting.spot);
+        let own = self.spot;
+        let other = waiting.spot;
         if !own.is_movable || own.class != other.class {
             return own.is_movable && own.class > other.class;
         }
@@ -222,7 +223,8 @@ impl Lines {
     pub(in crate::leader) fn next(&self) -> Option<Position> {
         let firsts = self.lines.iter().filter_map(|(account, line)| {
             let spot = *line.waiting.first()?;
-            let (ahead, recent_use) = (line.ahead_of(&spot), line.recent_use);
+            let ahead = line.ahead_of(&spot);
+            let recent_use = line.recent_use;
             // The key must grow along a line. Otherwise a trial that gets nothing would hold back one behind it that wins the tie.
             Some(((spot.class, ahead, recent_use, spot), account))
         });

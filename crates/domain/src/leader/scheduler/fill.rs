@@ -158,7 +158,8 @@ impl<'a> Fill<'a> {
             *moves = moves.checked_sub(1)?;
             return Some(Need::Soon(&[]));
         }
-        let (sweep, pending) = (self.sweep, || leader.pending.values());
+        let sweep = self.sweep;
+        let pending = || leader.pending.values();
         self.is_promoting = proposed.iter().any(|trial| trial.sweep == sweep.id)
             && pending().any(|p| !p.promotes.is_empty());
         self.moves = Some(0);
@@ -258,7 +259,8 @@ fn move_command(time: Time, sweep: &Sweep, next: Move) -> (Command, TrialId, Att
             step,
             parameters,
         } => {
-            let (trial, number) = (sweep.id_of(replaced), sweep.next);
+            let trial = sweep.id_of(replaced);
+            let number = sweep.next;
             let command = Command::Exploit {
                 trial,
                 number,

@@ -70,7 +70,8 @@ impl<'a> Round<'a> {
         }
         let members = usize::from(sweep.spec.resources.workers);
         let count_max = self.turn_length(position, possible.min(allowed / members));
-        let (mut count, mut is_ready) = (0, None);
+        let mut count = 0;
+        let mut is_ready = None;
         while count < count_max
             && let Some(need) = fill.peek(self.leader, (self.time, self.cluster), &self.proposed)
         {
@@ -117,7 +118,8 @@ impl<'a> Round<'a> {
     fn victims(&self, urgent: &Sweep) -> Vec<usize> {
         let mut victims = Vec::new();
         for (index, holder) in self.holders.iter().enumerate() {
-            let (sweep, priority) = (holder.sweep, holder.sweep.spec.resources.priority);
+            let sweep = holder.sweep;
+            let priority = holder.sweep.spec.resources.priority;
             if let Some((trial, _)) = holder.running.as_ref().filter(|_| !holder.is_leaving)
                 && priority < urgent.spec.resources.priority
                 && let is_queued = self.cluster.is_queued(sweep, trial)
@@ -198,7 +200,8 @@ fn decide_loss(now: WallMs, sweep: &Sweep, trial: &Trial, is_queued: bool) -> Op
     if is_queued {
         return Some(0);
     }
-    let (started, from_step) = (trial.limit_start()?, trial.history.last()?.from_step);
+    let started = trial.limit_start()?;
+    let from_step = trial.history.last()?.from_step;
     let saved = trial
         .last_checkpoint()
         .filter(|saved| saved.step > from_step);

@@ -239,7 +239,8 @@ impl Agenda {
     }
 
     fn entry_of(&self, sweep: &Sweep, turn: LogIndex, ran_ms: u64, seen: Now) -> Entry {
-        let (spec, account) = (&sweep.spec, Account::of(sweep));
+        let spec = &sweep.spec;
+        let account = Account::of(sweep);
         let queue = needs_slots(sweep).then(|| Queue {
             account: account.clone(),
             needs: Needs::of(spec),

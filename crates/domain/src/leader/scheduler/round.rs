@@ -145,12 +145,15 @@ impl<'a> Round<'a> {
     fn take_turn(&mut self, position: &Position) -> Option<()> {
         // The position leaves its line, whatever follows.
         self.lines.serve(position, 0);
-        let (id, agenda) = (position.sweep(), &self.leader.agenda);
-        let (rank, queue) = (agenda.rank(id)?, Arc::clone(agenda.queue(id)?));
+        let id = position.sweep();
+        let agenda = &self.leader.agenda;
+        let rank = agenda.rank(id)?;
+        let queue = Arc::clone(agenda.queue(id)?);
         if self.blocked.contains(&queue) {
             return None;
         }
-        let (sweep, behind) = (self.cluster.sweep(id)?, agenda.behind(rank));
+        let sweep = self.cluster.sweep(id)?;
+        let behind = agenda.behind(rank);
         let job = (Arc::clone(&queue), self.leader.shunned_by_job(sweep));
         if self.blocked_jobs.contains(&job) {
             self.offer(behind?);
@@ -183,7 +186,8 @@ impl<'a> Round<'a> {
     }
 
     fn serve(&mut self, sweep: &'a Sweep, position: &Position, fill: &mut Fill<'a>) -> Turn {
-        let (time, cluster) = (self.time, self.cluster);
+        let time = self.time;
+        let cluster = self.cluster;
         if self.peek(fill).is_none() {
             return Turn::Passed;
         }
@@ -226,7 +230,8 @@ impl<'a> Round<'a> {
 
     /// What the owner's limit of GPUs leaves for a sweep; `None` if that is too little for a trial.
     fn members_allowed(&mut self, sweep: &Sweep) -> Option<usize> {
-        let (leader, account) = (&*self.leader, Account::of(sweep));
+        let leader = &*self.leader;
+        let account = Account::of(sweep);
         let promised = self.promised.get(&account).copied().unwrap_or(0);
         let allowed = leader.members_allowed(self.cluster, sweep, promised);
         if allowed >= usize::from(sweep.spec.resources.min_workers()) {
@@ -261,8 +266,10 @@ impl<'a> Round<'a> {
             free.extend(empty);
         }
         fill.capacity = fill.capacity.max(free.len());
-        let (cluster, spec) = (self.cluster, &*sweep.spec);
-        let (mut left, mut got) = (self.turn_length(position, free.len()), 0);
+        let cluster = self.cluster;
+        let spec = &*sweep.spec;
+        let mut left = self.turn_length(position, free.len());
+        let mut got = 0;
         let mut free = free.into_iter();
         while let Some(history) = self.peek(fill).map(|need| need.history(sweep))
             && left > 0

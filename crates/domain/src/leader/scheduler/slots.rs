@@ -39,7 +39,8 @@ impl Leader {
                     .sweep(trial.sweep)
                     .filter(|s| !holds_slots_alone(&s.spec))
                 {
-                    let (worker, slots) = (slot.worker, vec![slot.slot]);
+                    let worker = slot.worker;
+                    let slots = vec![slot.slot];
                     load.remove(&sweep.spec, &Place { worker, slots });
                 }
             }
@@ -79,7 +80,8 @@ impl Leader {
         // The time of a sweep would count while its first trial waits behind that of another sweep.
         let has_time_limit = spec.search.as_ref().is_some_and(|s| s.limit.time.is_some());
         let may_queue = self.may_queue(sweep) && !(has_time_limit && sweep.running().is_empty());
-        let (save_ms, lacks_time) = (OnceCell::new(), Cell::new(false));
+        let save_ms = OnceCell::new();
+        let lacks_time = Cell::new(false);
         let has_time = |worker: WorkerId| {
             let save_ms = || *save_ms.get_or_init(|| time_to_save(sweep));
             let has_time = self.job_time(worker).is_none_or(|t| t.is_enough(save_ms()));

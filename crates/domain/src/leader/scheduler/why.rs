@@ -67,7 +67,8 @@ impl Leader {
         }
         let keepers: BTreeSet<SweepId> = self.reserved.values().copied().collect();
         let load = self.load(cluster);
-        let (mut queue, mut by_needs) = (Vec::new(), BTreeMap::new());
+        let mut queue = Vec::new();
+        let mut by_needs = BTreeMap::new();
         while let Some(next) = lines.next()
             && let Some(sweep) = cluster.sweep(next.sweep())
         {

@@ -28,7 +28,8 @@ fn after(jobs: &[Job]) -> Trial {
     let mut story = Story::new();
     story.submit(&noop("retry: { attempts: 1, lost: 0 }\n"));
     for (number, job) in (1..).zip(jobs) {
-        let (worker, name) = (WorkerId(number), format!("pool-{number}"));
+        let worker = WorkerId(number);
+        let name = format!("pool-{number}");
         let mut info = worker_info(number, 1);
         info.labels.insert(JOB_LABEL.to_owned(), name.clone());
         story.join_as(info, None);
@@ -98,7 +99,8 @@ fn evictions_that_others_may_have_caused_fail_a_trial_only_at_the_tenth() {
 
 #[test]
 fn drains_and_evictions_with_progress_never_fail_a_trial() {
-    let (evicted, saved) = (Job::Evicted, Job::EvictedAfterSaving);
+    let evicted = Job::Evicted;
+    let saved = Job::EvictedAfterSaving;
     for jobs in [
         &[Job::Drained; 12][..],
         &[saved; 5],

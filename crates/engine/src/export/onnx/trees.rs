@@ -117,7 +117,8 @@ fn place(number: i64, tree: &Tree) -> Vec<Placed> {
 }
 
 fn add_code(builder: &mut Builder<'_>, x: &str, code: &Code) -> Name {
-    let (start, length) = (code.first_input as i64, code.values.len() as i64);
+    let start = code.first_input as i64;
+    let length = code.values.len() as i64;
     let [start, end, axis] =
         [start, start + code.inputs() as i64, 1].map(|value| builder.ints(&[value]));
     let inputs = builder.op("Slice", &[x, &start, &end, &axis], &[]);

@@ -82,10 +82,8 @@ impl WithSimd for Gradient<'_> {
                 mean = simd.mul_add_f32s(*vector::<S>(line, index), weight, mean);
             }
             for (line, weights) in self.gradient.iter_mut().zip(self.weights) {
-                let (gradient, weight) = (
-                    vector::<S>(line, index),
-                    S::as_simd_f32s(&weights.0).0[index],
-                );
+                let gradient = vector::<S>(line, index);
+                let weight = S::as_simd_f32s(&weights.0).0[index];
                 let centered = simd.sub_f32s(*gradient, mean);
                 *gradient = simd.mul_f32s(simd.mul_f32s(centered, weight), scale);
             }

@@ -66,7 +66,8 @@ fn sums(
 #[track_caller]
 fn check(rows: &[usize], columns: &[usize], width: usize) {
     let values = numbers(rows[rows.len() - 1] + columns[columns.len() - 1] + 1, 1.1);
-    let (wide, depth) = (widened(&values), columns.len());
+    let wide = widened(&values);
+    let depth = columns.len();
     let left = Matrix {
         values: &values,
         rows,
@@ -77,7 +78,8 @@ fn check(rows: &[usize], columns: &[usize], width: usize) {
         rows,
         columns,
     };
-    let (right, bias) = (numbers(depth * width, 2.3), widened(&numbers(width, 3.7)));
+    let right = numbers(depth * width, 2.3);
+    let bias = widened(&numbers(width, 3.7));
     let wide = widened(&right);
     assert_eq!(
         bits(&sum_rows(&right, width)),
@@ -127,7 +129,8 @@ fn products_have_the_bits_of_f32_with_the_instruction_and_without() {
 /// Each sum has one term, so the value after it must not get into its pair.
 #[test]
 fn only_the_instruction_drops_subnormal_numbers_and_none_hides_nan() {
-    let (tiny, small) = (bf16::MIN_POSITIVE_SUBNORMAL, bf16::MIN_POSITIVE);
+    let tiny = bf16::MIN_POSITIVE_SUBNORMAL;
+    let small = bf16::MIN_POSITIVE;
     let left = Matrix {
         values: &[tiny, small, bf16::INFINITY, bf16::NAN],
         rows: &offsets(4, 1),

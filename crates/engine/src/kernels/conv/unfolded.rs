@@ -192,7 +192,8 @@ impl Windows {
 
     /// The rows in their order. A piece has whole images or, if one is too large, some of its lines.
     fn pieces(&self) -> impl Iterator<Item = Tensor<2>> {
-        let ([images, ..], [down, across]) = (self.images.dims(), self.axes);
+        let [images, ..] = self.images.dims();
+        let [down, across] = self.axes;
         let copied = if self.are_pixels() { 1 } else { self.width() };
         let lines = ((PIECE_VALUES / copied).min(PIECE_ROWS) / across.count).max(1);
         let at_once = (lines / down.count).max(1);
@@ -205,7 +206,8 @@ impl Windows {
     }
 
     fn unfold(&self, images: Range<usize>, down: Steps) -> Tensor<2> {
-        let ([.., channels], [_, across]) = (self.images.dims(), self.axes);
+        let [.., channels] = self.images.dims();
+        let [_, across] = self.axes;
         let start = [images.start as isize, down.start, across.start, 0];
         let shape = [images.len(), down.length(), across.length(), channels];
         let pixels = frame(self.images.clone(), start, shape);
@@ -228,14 +230,17 @@ impl Windows {
         } else {
             Tensor::cat(results, 0)
         };
-        let ([images, ..], [_, channels]) = (self.images.dims(), rows.dims());
+        let [images, ..] = self.images.dims();
+        let [_, channels] = rows.dims();
         rows.reshape([images, self.axes[0].count, self.axes[1].count, channels])
     }
 }
 
 /// The part of `x` that begins at `start` and has this shape. It has zeros where it is outside of `x`.
 fn frame<const D: usize>(x: Tensor<D>, start: [isize; D], shape: [usize; D]) -> Tensor<D> {
-    let (sizes, device, format) = (x.dims(), x.device(), x.dtype());
+    let sizes = x.dims();
+    let device = x.device();
+    let format = x.dtype();
     let zeros = || Tensor::zeros(shape, (&device, format));
     let inside: [Range<usize>; D] = std::array::from_fn(|d| {
         let clamped = |at: isize| at.clamp(0, sizes[d] as isize) as usize;

@@ -55,7 +55,8 @@ pub(in crate::kernels) fn product<const D: usize>(
     if !is_half(&x) {
         return module::linear(x, matrix, bias);
     }
-    let ([inputs, outputs], mut shape) = (matrix.dims(), x.dims());
+    let [inputs, outputs] = matrix.dims();
+    let mut shape = x.dims();
     let rows: usize = shape[..D - 1].iter().product();
     let height = blocks::batch_rows(rows, outputs);
     // A change of shape would keep later operations out of the product's kernel.

@@ -30,21 +30,21 @@ fn sum(first: f32, factors: &[(f32, f32)]) -> f32 {
 #[track_caller]
 fn check(rows: &[usize], columns: &[usize], width: usize) {
     let values = &numbers(rows[rows.len() - 1] + columns[columns.len() - 1] + 1, 1.1);
-    let (left, depth) = (
-        Matrix {
-            values,
-            rows,
-            columns,
-        },
-        columns.len(),
-    );
-    let (stored, bias) = (numbers(depth * width, 2.3), numbers(width, 3.7));
+    let left = Matrix {
+        values,
+        rows,
+        columns,
+    };
+    let depth = columns.len();
+    let stored = numbers(depth * width, 2.3);
+    let bias = numbers(width, 3.7);
     for (right, strides) in [
         (Dense::of(&stored, width), [width, 1]),
         (Dense::of_transposed(&stored, depth), [1, depth]),
     ] {
         let expected = (0..rows.len() * width).map(|at| {
-            let (row, column) = (at / width, at % width);
+            let row = at / width;
+            let column = at % width;
             let factors = |term| {
                 (
                     values[rows[row] + columns[term]],

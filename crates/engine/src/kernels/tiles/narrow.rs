@@ -25,7 +25,8 @@ pub(super) fn is_faster(operands: &Operands<'_, '_>) -> bool {
 impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, T, R, P, V> {
     #[inline(always)]
     pub(super) fn add_in_place(self, operands: Operands<'_, '_>) {
-        let (left, terms) = (operands.left, operands.left.columns.len());
+        let left = operands.left;
+        let terms = operands.left.columns.len();
         let panels = operands.right.chunks(P * terms);
         for (first, right) in (0..).step_by(P * LANES).zip(panels) {
             match right.len() < P * terms {

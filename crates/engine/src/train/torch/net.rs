@@ -139,7 +139,8 @@ impl TorchNet {
         if let Some((gamma, beta)) = of_kind("batch_norm") {
             let Some(statistics) = training else {
                 let running = |name| self.tensor(&format!("{path}.norm.batch_norm.running_{name}"));
-                let (mean, var) = (Some(running("mean")), Some(running("var")));
+                let mean = Some(running("mean"));
+                let var = Some(running("var"));
                 return x.batch_norm(
                     Some(gamma),
                     Some(beta),
@@ -152,7 +153,8 @@ impl TorchNet {
                 );
             };
             let none = None::<&Tensor>;
-            let (gamma, beta) = (Some(gamma), Some(beta));
+            let gamma = Some(gamma);
+            let beta = Some(beta);
             let (out, mean, deviation) =
                 x.native_batch_norm(gamma, beta, none, none, true, 0.0, EPSILON);
             // LibTorch returns 1 / sqrt(variance + epsilon).
@@ -201,8 +203,10 @@ impl TorchNet {
         let pad = i64::from(kernel / 2);
         for block in 0..channels.len() {
             let path = format!("blocks.{block}");
-            let (weight, bias) = (format!("{path}.conv.weight"), format!("{path}.conv.bias"));
-            let (weight, bias) = (self.tensor(&weight), Some(self.tensor(&bias)));
+            let weight = format!("{path}.conv.weight");
+            let bias = format!("{path}.conv.bias");
+            let weight = self.tensor(&weight);
+            let bias = Some(self.tensor(&bias));
             x = x.conv2d(weight, bias, 1, pad, 1, 1);
             x = activate(*activation, self.norm(x, &path, &mut training));
             if x.size()[2..].iter().all(|side| *side >= 2) {
@@ -225,11 +229,13 @@ impl TorchNet {
             return Tensor::new();
         };
         let [rows, context] = [tokens.size()[0], tokens.size()[1]];
-        let (heads, width) = (i64::from(*heads), i64::from(*width));
+        let heads = i64::from(*heads);
+        let width = i64::from(*width);
         let drop = |x: Tensor| x.dropout(*dropout, is_training);
         let layer_norm = |x: &Tensor, path: &str| {
             let [gamma, beta] = ["gamma", "beta"].map(|name| format!("{path}.{name}"));
-            let (gamma, beta) = (Some(self.tensor(&gamma)), Some(self.tensor(&beta)));
+            let gamma = Some(self.tensor(&gamma));
+            let beta = Some(self.tensor(&beta));
             x.layer_norm(width, gamma, beta, EPSILON, false)
         };
         let is_pad = tokens.eq(i64::from(PAD));

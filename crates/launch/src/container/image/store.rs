@@ -137,7 +137,8 @@ fn id(image: &Value) -> &str {
 fn describe(image: &Value) -> String {
     let short = id(image).trim_start_matches("sha256:").get(..12);
     let day = image["Created"].as_str().and_then(|time| time.get(..10));
-    let (short, day) = (short.unwrap_or_default(), day.unwrap_or("an unknown day"));
+    let short = short.unwrap_or_default();
+    let day = day.unwrap_or("an unknown day");
     format!("id {short}, built on {day}")
 }
 

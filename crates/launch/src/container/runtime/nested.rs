@@ -60,7 +60,8 @@ fn own_id(mountinfo: &str) -> Option<&str> {
     let is_id = |part: &&str| part.len() == 64 && part.bytes().all(|b| b.is_ascii_hexdigit());
     mountinfo.lines().find_map(|line| {
         let mut fields = line.split(' ').skip(3);
-        let (source, at) = (fields.next()?, fields.next()?);
+        let source = fields.next()?;
+        let at = fields.next()?;
         let id = source.rsplit('/').find(is_id);
         id.filter(|_| at == "/etc/hostname")
     })

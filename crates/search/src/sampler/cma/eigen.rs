@@ -100,7 +100,8 @@ impl Solver {
             self.off_diagonal[j] -= half * self.values[j];
         }
         for j in 0..i {
-            let (f, g) = (self.values[j], self.off_diagonal[j]);
+            let f = self.values[j];
+            let g = self.off_diagonal[j];
             for k in j..i {
                 let difference = f * self.off_diagonal[k] + g * self.values[k];
                 self.set(k, j, self.at(k, j) - difference);
@@ -185,8 +186,11 @@ impl Solver {
             *value -= shift;
         }
         let mut p = self.values[m];
-        let (mut c, mut c2, mut c3) = (1.0, 1.0, 1.0);
-        let (mut s, mut s2) = (0.0, 0.0);
+        let mut c = 1.0;
+        let mut c2 = 1.0;
+        let mut c3 = 1.0;
+        let mut s = 0.0;
+        let mut s2 = 0.0;
         let second = self.off_diagonal[l + 1];
         for i in (l..m).rev() {
             (c3, c2, s2) = (c2, c, s);
@@ -199,7 +203,8 @@ impl Solver {
             p = c * self.values[i] - s * g;
             self.values[i + 1] = h + s * (c * g + s * self.values[i]);
             for row in self.vectors.chunks_exact_mut(n) {
-                let (left, right) = (row[i], row[i + 1]);
+                let left = row[i];
+                let right = row[i + 1];
                 row[i + 1] = s * left + c * right;
                 row[i] = c * left - s * right;
             }

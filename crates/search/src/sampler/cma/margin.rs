@@ -34,11 +34,13 @@ pub(super) fn correct(mean: f64, deviation: f64, range: ValueRange, alpha: f64) 
                 return (mean, deviation);
             }
             let within = 1.0 - below - above;
-            let (below, above) = (below.max(min), above.max(min));
+            let below = below.max(min);
+            let above = above.max(min);
             let excess = 1.0 - below - above - within;
             let room = below + above + within - 3.0 * min;
             let share = |p: f64| (p + excess / room * (p - min)).clamp(min, 0.5);
-            let (left, right) = (-quantile(share(below)), -quantile(share(above)));
+            let left = -quantile(share(below));
+            let right = -quantile(share(above));
             let deviation = (high - low) / (left + right);
             (low + deviation * left, deviation)
         }
@@ -64,7 +66,8 @@ mod tests {
 
     #[test]
     fn other_values_keep_a_minimum_probability() {
-        let (low, high) = (Some(0.25), Some(0.5));
+        let low = Some(0.25);
+        let high = Some(0.5);
         check(0.3, 1e-9, low, high, [0.01, 0.01]);
         check(0.26, 0.01, low, high, [0.157_138, 0.01]);
         check(0.49, 0.01, low, high, [0.01, 0.157_138]);

@@ -76,7 +76,8 @@ impl Restarts {
             };
         }
         let ratio = 0.5 * libm::pow(2.0, f64::from(self.doublings));
-        let (a, b) = (draw(), draw());
+        let a = draw();
+        let b = draw();
         let size = libm::floor(default as f64 * libm::pow(ratio, a * a)) as usize;
         Plan {
             regime: Regime::Small,

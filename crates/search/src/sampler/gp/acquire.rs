@@ -286,7 +286,8 @@ impl<S: Acquisition, F: Fn(&Assignment, &[f64]) -> bool> Search<'_, S, F> {
     /// - `width`: the longest step on a continuous axis, within the trust region. If the axis has discrete values, the neighbouring ones
     ///   are always included, because shorter steps would not change the value.
     fn neighbours(&mut self, d: usize, at: f64, width: f64) -> Vec<f64> {
-        let (axes, space) = (self.context.axes, self.context.space);
+        let axes = self.context.axes;
+        let space = self.context.space;
         let (low, high) = self.bounds(d);
         let axis = &axes.all()[d];
         let rng = &mut self.rng;
@@ -332,14 +333,17 @@ mod tests {
 
     /// A sampler for a continuous parameter and an integer from 1 to `count`.
     fn sampler(count: i64) -> Sampler {
-        let (min, max, log) = (-2.0, 3.0, false);
+        let min = -2.0;
+        let max = 3.0;
+        let log = false;
         let parameter = |name: &str, range| Parameter {
             name: name.into(),
             range,
             when: vec![],
         };
         let real = parameter("a", Range::Real { min, max, log });
-        let (min, max) = (1, count);
+        let min = 1;
+        let max = count;
         let integer = parameter("n", Range::Integer { min, max, log });
         let space = Space::new(vec![real, integer]).unwrap();
         Sampler::new(SamplerKind::Gp, space, Goal::Minimize, 5).unwrap()

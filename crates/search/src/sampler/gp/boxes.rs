@@ -111,7 +111,8 @@ impl Boxes {
             let mut log = 0.0;
             for objective in 0..self.objectives {
                 let below = &below[objective];
-                let (upper, lower) = (box_bounds.upper[objective], box_bounds.lower[objective]);
+                let upper = box_bounds.upper[objective];
+                let lower = box_bounds.lower[objective];
                 log += log_difference(below[upper], below[lower]);
             }
             logs.push(log);
@@ -132,7 +133,8 @@ fn add_point(open: &mut Vec<Strip>, closed: &mut Vec<(Strip, f64)>, x: f64, y: f
         return;
     }
     let last = first + count;
-    let (left, right) = (open[first], open[last - 1].right);
+    let left = open[first];
+    let right = open[last - 1].right;
     closed.extend(open[first..last].iter().map(|strip| (*strip, z)));
     let mut opened = Vec::new();
     if left.left < x {

@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn the_region_that_fails_is_learned() {
-        let (axes, points) = (Axes::of(&space(2)), points(40, 2));
+        let axes = Axes::of(&space(2));
+        let points = points(40, 2);
         let trials = trials(&points, |_, point| fails_beyond_line(point));
         let model = FailureModel::fit(&axes, &trials).unwrap();
         for (at, low, high) in [
@@ -207,7 +208,8 @@ mod tests {
         dimensions: usize,
         fails: impl Fn(usize) -> bool,
     ) -> (usize, usize) {
-        let (axes, points) = (Axes::of(&space(dimensions)), points(count, dimensions));
+        let axes = Axes::of(&space(dimensions));
+        let points = points(count, dimensions);
         let trials = trials(&points, |i, _| fails(i));
         let model = FailureModel::fit(&axes, &trials).unwrap();
         let failed = trials.iter().filter(|trial| trial.has_failed()).count();
@@ -249,7 +251,9 @@ mod tests {
     /// Trials that did not reach the rung of comparison have not failed, so the model must count them as successes.
     #[test]
     fn trials_below_the_rung_of_comparison_count_as_successes() {
-        let (min, max, eta) = (1, 9, 3);
+        let min = 1;
+        let max = 9;
+        let eta = 3;
         let kind = SchedulerKind::Asha { min, max, eta };
         let scheduler = Scheduler::new(kind, Goal::Minimize, max).unwrap();
         let sampler = Sampler::new(SamplerKind::Gp, space(2), Goal::Minimize, 1).unwrap();
@@ -293,7 +297,8 @@ mod tests {
 
     #[test]
     fn there_is_no_model_without_failures_or_without_successes() {
-        let (axes, points) = (Axes::of(&space(2)), points(12, 2));
+        let axes = Axes::of(&space(2));
+        let points = points(12, 2);
         for fails in [true, false] {
             assert!(FailureModel::fit(&axes, &trials(&points, |_, _| fails)).is_none());
         }
@@ -302,7 +307,8 @@ mod tests {
 
     #[test]
     fn the_gradient_is_the_derivative() {
-        let (axes, points) = (Axes::of(&space(2)), points(30, 2));
+        let axes = Axes::of(&space(2));
+        let points = points(30, 2);
         let trials = trials(&points, |_, point| fails_beyond_line(point));
         let model = FailureModel::fit(&axes, &trials).unwrap();
         for at in [[0.3, 0.6], [0.52, 0.61], [0.8, 0.95]] {
@@ -327,15 +333,18 @@ mod tests {
     /// The prediction with one trial left out must equal that of a process without this trial.
     #[test]
     fn leave_one_out_equals_a_process_without_the_trial() {
-        let (axes, points) = (Axes::of(&space(2)), points(9, 2));
+        let axes = Axes::of(&space(2));
+        let points = points(9, 2);
         let points: Vec<&[f64]> = points.iter().map(Vec::as_slice).collect();
         let values: Vec<f64> = (0..9).map(|i| libm::sin(f64::from(i))).collect();
         let kernel = fit::fit(&axes, &points, &values, fit::NOISE);
         let output = |values: &[f64]| Output::measured(values.to_vec(), kernel.clone());
         let all = Posterior::new(&axes, &points, &output(&values), &[], &[]).unwrap();
         for i in 0..9 {
-            let (mut points, mut others) = (points.clone(), values.clone());
-            let (point, value) = (points.remove(i), others.remove(i));
+            let mut points = points.clone();
+            let mut others = values.clone();
+            let point = points.remove(i);
+            let value = others.remove(i);
             let without = Posterior::new(&axes, &points, &output(&others), &[], &[]).unwrap();
             let (expected, _) = without.predict(point);
             let found = all.leave_one_out_mean(i, value);

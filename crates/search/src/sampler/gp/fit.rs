@@ -109,7 +109,8 @@ impl FitData<'_> {
         let d = self.axes.len();
         let mut warpings = vec![Warping::default(); d];
         for (k, pair) in self.warped.iter().zip(x[d + 2..].chunks_exact(2)) {
-            let (a, b) = (pair[0], pair[1]);
+            let a = pair[0];
+            let b = pair[1];
             warpings[*k] = Warping { a, b };
         }
         KernelParameters {
@@ -140,19 +141,19 @@ impl FitData<'_> {
                 });
             }
         }
-        let (mut all, mut slopes) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut slopes = Vec::new();
         for (i, a) in self.points.iter().enumerate() {
             for (j, b) in self.points[..i].iter().enumerate() {
-                let (here, there) = (
-                    &positions[i * d..(i + 1) * d],
-                    &positions[j * d..(j + 1) * d],
-                );
+                let here = &positions[i * d..(i + 1) * d];
+                let there = &positions[j * d..(j + 1) * d];
                 for (k, axis) in self.axes.all().iter().enumerate() {
                     let difference = here[k].position - there[k].position;
                     all.push(difference * difference + extra_difference(axis, a[k], b[k]));
                 }
                 for k in &self.warped {
-                    let (here, there) = (here[*k], there[*k]);
+                    let here = here[*k];
+                    let there = there[*k];
                     let factor = 2.0 * (here.position - there.position);
                     slopes.push([
                         factor * (here.by_a - there.by_a),
@@ -247,7 +248,8 @@ fn maximise_posterior(data: &FitData<'_>, values: &[f64], from: Option<&[f64]>) 
 
 /// The priors of all parameters: the weights of the axes, the scale, the noise, and the warpings.
 fn priors(data: &FitData<'_>) -> Vec<Prior> {
-    let (dimensions, warped) = (data.axes.len(), data.warped.len());
+    let dimensions = data.axes.len();
+    let warped = data.warped.len();
     let mean = WEIGHT.mean - libm::log(dimensions.max(1) as f64);
     let mut priors = vec![Prior { mean, ..WEIGHT }; dimensions];
     priors.extend([SCALE, data.noise]);
@@ -275,10 +277,13 @@ fn posterior(
 
 /// The logarithm of the marginal likelihood except for a constant, and its gradient by the logarithms `x`.
 fn likelihood(data: &FitData<'_>, values: &[f64], x: &[f64]) -> Option<(f64, Vec<f64>)> {
-    let (n, d, w) = (values.len(), data.axes.len(), data.warped.len());
+    let n = values.len();
+    let d = data.axes.len();
+    let w = data.warped.len();
     let pairs = data.pairs(&data.kernel(x).warpings);
     let weights: Vec<f64> = x[..d].iter().map(|x| libm::exp(*x)).collect();
-    let (scale, noise) = (libm::exp(x[d]), libm::exp(x[d + 1]));
+    let scale = libm::exp(x[d]);
+    let noise = libm::exp(x[d + 1]);
     let mut rows: Vec<Vec<f64>> = Vec::with_capacity(n);
     let mut slopes = Vec::with_capacity(n * n / 2);
     for i in 0..n {

@@ -9,7 +9,8 @@ pub(super) struct Lower {
 /// The dot product, as eight interleaved sums: this is fast, and the order of additions is the same on all machines.
 pub(super) fn dot(a: &[f64], b: &[f64]) -> f64 {
     let mut parts = [0.0; 8];
-    let (a_blocks, b_blocks) = (a.chunks_exact(8), b.chunks_exact(8));
+    let a_blocks = a.chunks_exact(8);
+    let b_blocks = b.chunks_exact(8);
     let rest = a_blocks.remainder().iter().zip(b_blocks.remainder());
     let rest: f64 = rest.map(|(x, y)| x * y).sum();
     for (x, y) in a_blocks.zip(b_blocks) {

@@ -141,7 +141,8 @@ mod tests {
         for i in 0..losses.len() {
             assert!(values[i].is_finite(), "{losses:?} {values:?}");
             for j in 0..losses.len() {
-                let (a, b) = (loss(i).min(worst), loss(j).min(worst));
+                let a = loss(i).min(worst);
+                let b = loss(j).min(worst);
                 if a < b {
                     assert!(values[i] <= values[j], "{losses:?} {values:?}");
                 } else if a == b {

@@ -230,7 +230,8 @@ struct PointGradients<'p> {
 impl<'p> PointGradients<'p> {
     fn of(posterior: &'p Posterior<'_>, point: &'p [f64]) -> PointGradients<'p> {
         let position = posterior.metric.embed(point);
-        let (mut covariances, mut by_squared_distance) = (Vec::new(), Vec::new());
+        let mut covariances = Vec::new();
+        let mut by_squared_distance = Vec::new();
         for other in &posterior.points {
             let (value, slope) = matern_slope(posterior.metric.squared_distance(other, &position));
             covariances.push(posterior.scale * value);
@@ -327,7 +328,8 @@ mod tests {
             assert!((posterior.means[0] - posterior.predict(&[0.2]).0).abs() < 1e-12);
             posterior.means[0]
         };
-        let (scale, noise) = (libm::exp(0.5), libm::exp(-2.0));
+        let scale = libm::exp(0.5);
+        let noise = libm::exp(-2.0);
         for variance in [0.0, 2.0] {
             assert!((mean(variance) - scale / (scale + noise + variance)).abs() < 1e-12);
         }
@@ -337,7 +339,8 @@ mod tests {
     #[test]
     fn predictions_match_high_precision() {
         let axes = axes();
-        let (points, output) = ([&[0.2][..], &[0.7]], output(&[1.0, -0.5]));
+        let points = [&[0.2][..], &[0.7]];
+        let output = output(&[1.0, -0.5]);
         let posterior = Posterior::new(&axes, &points, &output, &[], &[]).unwrap();
         let (mean, variance) = posterior.predict(&[0.4]);
         assert!((mean - KNOWN.0).abs() < 1e-13, "{mean:?}");
@@ -355,7 +358,8 @@ mod tests {
     #[test]
     fn the_gradient_is_the_derivative() {
         let axes = axes();
-        let (points, output) = ([&[0.2][..], &[0.7]], output(&[1.0, -0.5]));
+        let points = [&[0.2][..], &[0.7]];
+        let output = output(&[1.0, -0.5]);
         for (running, draws) in [(&[][..], 0), (&[&[0.9][..]], 0), (&[&[0.9][..]], 16)] {
             let draws = fantasy_draws(draws);
             let posterior = Posterior::new(&axes, &points, &output, running, &draws).unwrap();
@@ -375,11 +379,13 @@ mod tests {
     #[test]
     fn a_running_trial_with_its_predicted_result_keeps_means_and_lowers_variances() {
         let axes = axes();
-        let (points, output) = ([&[0.2][..], &[0.7]], output(&[1.0, -0.5]));
+        let points = [&[0.2][..], &[0.7]];
+        let output = output(&[1.0, -0.5]);
         let alone = Posterior::new(&axes, &points, &output, &[], &[]).unwrap();
         let believer = Posterior::new(&axes, &points, &output, &[&[0.9]], &[]).unwrap();
         for x in [0.0, 0.5, 0.85, 1.0] {
-            let ((mean, variance), (same, less)) = (alone.predict(&[x]), believer.predict(&[x]));
+            let (mean, variance) = alone.predict(&[x]);
+            let (same, less) = believer.predict(&[x]);
             assert!((mean - same).abs() < 1e-12, "{x}: {mean} {same}");
             assert!(less < variance, "{x}: {variance} {less}");
         }
@@ -394,7 +400,8 @@ mod tests {
     #[test]
     fn the_improvement_is_the_mean_over_the_results_of_a_running_trial() {
         let axes = axes();
-        let (points, values) = ([&[0.2][..], &[0.7]], [1.0, -0.5]);
+        let points = [&[0.2][..], &[0.7]];
+        let values = [1.0, -0.5];
         let output_of = output;
         let output = output_of(&values);
         let alone = Posterior::new(&axes, &points, &output, &[], &[]).unwrap();

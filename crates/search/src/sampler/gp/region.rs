@@ -97,7 +97,9 @@ impl Region {
 fn side(losses: impl Iterator<Item = Option<f64>>, dimensions: usize) -> f64 {
     let failures_max = (dimensions as u32 / 2).max(FAILURES_MIN);
     let mut best = f64::INFINITY;
-    let (mut side, mut successes, mut failures) = (SIDE, 0, 0);
+    let mut side = SIDE;
+    let mut successes = 0;
+    let mut failures = 0;
     for (i, loss) in losses.enumerate() {
         let loss = loss.unwrap_or(f64::INFINITY);
         let is_better = match best.is_finite() {

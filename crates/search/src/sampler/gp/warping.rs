@@ -40,7 +40,8 @@ impl Warping {
     /// The transformed position with its derivatives, for fitting the parameters.
     pub(super) fn warped(self, u: f64) -> Warped {
         let u = u.clamp(END, 1.0 - END);
-        let (a, b) = (libm::exp(self.a), libm::exp(self.b));
+        let a = libm::exp(self.a);
+        let b = libm::exp(self.b);
         let log_u = libm::log(u);
         let power = libm::exp(a * log_u);
         let log_rest = libm::log1p(-power);
@@ -59,7 +60,8 @@ impl Warping {
             return 1.0;
         }
         let u = u.clamp(END, 1.0 - END);
-        let (a, b) = (libm::exp(self.a), libm::exp(self.b));
+        let a = libm::exp(self.a);
+        let b = libm::exp(self.b);
         let log_u = libm::log(u);
         let log_rest = libm::log1p(-libm::exp(a * log_u));
         libm::exp(self.a + self.b + (a - 1.0) * log_u + (b - 1.0) * log_rest)

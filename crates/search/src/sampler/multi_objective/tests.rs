@@ -41,7 +41,8 @@ fn event(number: u32, report: &Report) -> Event {
 }
 
 fn observe_all(goals: &[Goal], reports: &[Vec<Report>]) -> (MultiObjective, History) {
-    let (mut multi_objective, mut history) = (MultiObjective::new(goals), History::default());
+    let mut multi_objective = MultiObjective::new(goals);
+    let mut history = History::default();
     for (number, _) in (0..).zip(reports) {
         history.create(number, Box::new([]));
     }
@@ -217,7 +218,8 @@ fn fronts_equal_those_of_pairwise_comparisons() {
         kept_sorted.sort_unstable();
         assert_eq!(kept_sorted, fronts[0]);
 
-        let (mut reversed, mut again) = (MultiObjective::new(goals), History::default());
+        let mut reversed = MultiObjective::new(goals);
+        let mut again = History::default();
         (0..count as u32).for_each(|number| again.create(number, Box::new([])));
         for (number, reports) in (0..).zip(&reports).collect::<Vec<_>>().into_iter().rev() {
             reports

@@ -27,13 +27,15 @@ impl Search {
     /// One worker runs a search with this many trials to its end.
     fn run(kind: SchedulerKind, trials: u32, report: impl Fn(u32, u64) -> Event) -> Search {
         let mut scheduler = Scheduler::new(kind, Goal::Minimize, MAX).unwrap();
-        let (mut trained, mut history) = (Vec::new(), Vec::new());
+        let mut trained = Vec::new();
+        let mut history = Vec::new();
         loop {
             let next = trained.len() as u32;
             let (number, target) = match scheduler.promotable() {
                 Some(best) => (best.number, scheduler.promote(best.number).unwrap()),
                 None if next < trials => {
-                    let (number, parameters) = (next, Assignment::new());
+                    let number = next;
+                    let parameters = Assignment::new();
                     history.push(Event::Created { number, parameters });
                     scheduler.observe(history.last().unwrap());
                     trained.push(0);
@@ -44,7 +46,8 @@ impl Search {
                 }
                 None => return Search { trained, history },
             };
-            let (at, mut verdict) = (&mut trained[number as usize], Verdict::Continue);
+            let at = &mut trained[number as usize];
+            let mut verdict = Verdict::Continue;
             while *at < target && verdict == Verdict::Continue {
                 *at += 1;
                 history.push(report(number, *at));
@@ -128,7 +131,9 @@ fn trials_that_start_slowly_and_end_best_are_not_stopped() {
         let complete = Search::run(kind, 100, report).complete();
         complete.into_iter().map(slowness).fold(0.0, f64::max)
     };
-    let (min, max, eta) = (1, MAX, 3);
+    let min = 1;
+    let max = MAX;
+    let eta = 3;
     let found = [SchedulerKind::Asha { min, max, eta }, PAUSING, STOPPING].map(slowest);
     assert!(
         found[0] < 0.7 && found[1] > 0.95 && found[2] > 0.95,

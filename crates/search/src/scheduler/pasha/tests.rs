@@ -52,7 +52,8 @@ fn is_stable(pasha: &Pasha) -> bool {
     let below = pasha.top - 1;
     let pairs = ranked(pasha.top).into_iter().zip(ranked(below));
     pairs.into_iter().all(|(here, there)| {
-        let (a, b) = (score(here, below), score(there, below));
+        let a = score(here, below);
+        let b = score(there, below);
         here == there || a == b || (a - b).abs() <= pasha.epsilon
     })
 }
@@ -99,7 +100,8 @@ proptest! {
                 0 => f64::NAN,
                 _ => f64::from(number / 2) + noise * f64::from(draw),
             };
-            let (expected, top) = (should_open_rung(&pasha, number, *at, value), pasha.top);
+            let expected = should_open_rung(&pasha, number, *at, value);
+            let top = pasha.top;
             observe(&mut pasha, number, *at, value);
             prop_assert_eq!(pasha.top > top, expected);
             if restart == 0 {

@@ -19,7 +19,8 @@ impl Server {
         is_final: fn(&HeaderMap) -> bool,
         hurry: Option<Duration>,
     ) -> Result<HeaderMap, Error> {
-        let (url, mut attempts) = (self.access.url.clone(), 0);
+        let url = self.access.url.clone();
+        let mut attempts = 0;
         loop {
             let attempt = self.head_once(&url, is_final);
             let answer = match hurry {

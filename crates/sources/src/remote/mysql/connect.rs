@@ -84,7 +84,8 @@ fn checked_encryption(mode: Mode, authority: Option<&Path>) -> Result<Option<Cli
 
 /// The mode and the file with the authority, from the settings after `?`.
 fn encryption(query: &str) -> Result<(Mode, Option<PathBuf>), String> {
-    let (mut mode, mut authority) = (None, None);
+    let mut mode = None;
+    let mut authority = None;
     for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
         let key = name.to_ascii_lowercase().replace(['-', '_'], "");
         mode = Some(match (key.as_str(), value.to_ascii_uppercase().as_str()) {

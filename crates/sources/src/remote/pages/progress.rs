@@ -286,7 +286,8 @@ mod tests {
             assert_eq!(next(pages, &empty), "end");
         }
         let page = |rows: Value, next: &str| json!({ "rows": rows, "next": next });
-        let (a, b) = (page(json!([1]), "a"), page(json!([]), "b"));
+        let a = page(json!([1]), "a");
+        let b = page(json!([]), "b");
         assert_eq!(
             next(cursor("next"), &[a.clone(), b.clone()]),
             "/rows?after=b"

@@ -94,7 +94,8 @@ impl Signs {
             .keys()
             .any(|key| BESIDE_TOTAL.contains(&plain(key).as_str()));
         for (key, value) in object {
-            let (name, path) = (plain(key), format!("{prefix}{key}"));
+            let name = plain(key);
+            let path = format!("{prefix}{key}");
             let is_in = |names: &[&str]| names.contains(&name.as_str());
             let (path, value) = match value.get("href") {
                 Some(address) => (format!("{path}.href"), address),

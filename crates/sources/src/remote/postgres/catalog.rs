@@ -172,7 +172,8 @@ impl Catalog {
         (oldest_open, end): (u64, u64),
     ) -> Result<bool, Error> {
         let is_materialized = self.relations.iter().any(|r| r.is_materialized);
-        let (rows, old) = (remote.sql(), row_condition(None, since.next, end));
+        let rows = remote.sql();
+        let old = row_condition(None, since.next, end);
         let new = row_condition(Some(since), oldest_open, end);
         let sql = format!(
             "SELECT CASE WHEN {is_materialized} OR NOT EXISTS ({rows} WHERE {old}) THEN EXISTS ({rows} WHERE {new}) END"

@@ -87,6 +87,7 @@ pub fn converted(sql: &str, columns: &[Column], categories: &[String]) -> String
         format!("{value} AS {}", quoted(column.name()))
     };
     let values: Vec<String> = columns.iter().zip(&aliases).map(value).collect();
-    let (values, aliases) = (values.join(", "), aliases.join(", "));
+    let values = values.join(", ");
+    let aliases = aliases.join(", ");
     format!("SELECT {values} FROM ({sql}) AS bonfire_values ({aliases})")
 }

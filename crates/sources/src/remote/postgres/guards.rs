@@ -120,7 +120,8 @@ fn mode(settings: &mut Settings, authority: Option<&Path>) -> Result<(&'static s
 }
 
 fn versions(settings: &mut Settings) -> Result<Vec<&'static SupportedProtocolVersion>, Error> {
-    let (min, max) = ("ssl_min_protocol_version", "ssl_max_protocol_version");
+    let min = "ssl_min_protocol_version";
+    let max = "ssl_max_protocol_version";
     let first = choice(settings, min, &VERSIONS)?.unwrap_or(0);
     let last = choice(settings, max, &VERSIONS)?.unwrap_or(VERSIONS.len());
     let supported = [(3, &TLS13), (2, &TLS12)].into_iter();

@@ -57,7 +57,8 @@ pub fn in_address(url: &str) -> Result<Settings, String> {
     let (login, servers) = rest.rsplit_once('@').unwrap_or(("", rest));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let (hosts, ports): (Vec<&str>, Vec<&str>) = servers.split(',').map(host_and_port).unzip();
-    let (hosts, ports) = (hosts.join(","), ports.join(","));
+    let hosts = hosts.join(",");
+    let ports = ports.join(",");
     let mut pairs = vec![
         ("user", user),
         ("password", password),
@@ -109,7 +110,8 @@ pub fn add_variables(settings: &mut Settings, variable: impl Fn(&str) -> Option<
 pub fn password_in(file: &str, wanted: [&str; 4]) -> Option<String> {
     let mut lines = file.lines().filter(|line| !line.starts_with('#'));
     lines.find_map(|line| {
-        let (mut fields, mut field) = (Vec::new(), String::new());
+        let mut fields = Vec::new();
+        let mut field = String::new();
         let mut letters = line.chars();
         while let Some(letter) = letters.next() {
             match letter {

@@ -15,7 +15,9 @@ pub(super) fn find(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
         }
         return;
     }
-    let (train, valid, test) = (split.train, split.valid, split.test);
+    let train = split.train;
+    let valid = split.valid;
+    let test = split.test;
     let shares = ["data.split.train", "data.split.valid", "data.split.test"];
     if train + valid + test > 1.0 + 1e-9 {
         let (others, paths) = match test > 0.0 {

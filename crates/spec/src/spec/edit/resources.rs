@@ -17,7 +17,8 @@ pub fn is_placement_key(path: &str) -> bool {
 impl Spec {
     /// Whether attempts of both specs need the same slots, and divide their batches in the same way.
     pub fn has_same_placement(&self, other: &Spec) -> bool {
-        let (old, new) = (&self.resources, &other.resources);
+        let old = &self.resources;
+        let new = &other.resources;
         (old.min_workers(), old.workers, old.gpu) == (new.min_workers(), new.workers, new.gpu)
             && old.memory == new.memory
             && self.train.device == other.train.device

@@ -24,7 +24,8 @@ impl FieldType {
             let entry = node.get(key)?;
             of.read(&entry.value, &format!("{path}.{key}"), sink)
         });
-        let (min, max) = (min?, max?);
+        let min = min?;
+        let max = max?;
         if min.as_i64() > max.as_i64() {
             let message = format!("min {min} is above max {max}");
             sink.push(node.at, path, message);

@@ -39,7 +39,9 @@ pub(in super::super) const FIELDS: &[Field] = &[
             Some(name.into())
         },
         |s, v| {
-            let (min, max, eta) = (1, s.budget(), 3);
+            let min = 1;
+            let max = s.budget();
+            let eta = 3;
             with(s, |search| {
                 search.scheduler = match v.as_str().unwrap_or_default() {
                     "auto" => SchedulerKind::Auto { min, max },

@@ -84,7 +84,8 @@ pub fn prefix_of_all(argument: &str) -> Option<&str> {
 ///   and `_-.[]`, such as `learning rate`.
 pub fn pieces(argument: &str, is_parameter: impl Fn(&str) -> bool) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
-    let (mut start, mut at) = (0, 0);
+    let mut start = 0;
+    let mut at = 0;
     let mut open = 0; // `{{` without their `}}`
     while at < argument.len() {
         let rest = &argument[at..];

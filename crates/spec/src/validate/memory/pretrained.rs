@@ -94,7 +94,8 @@ fn resnet(sizes: &Resnet, image_side: f64, product_bytes: f64) -> Body {
     let conv = |kernel: f64, inputs: f64, outputs: f64| (kernel * kernel * inputs + 2.0) * outputs;
     let mut parameters = conv(7.0, 3.0, STEM_CHANNELS);
     let stem = STEM_CHANNELS * halved(image_side).powi(2);
-    let (mut side, mut inputs) = (halved(halved(image_side)), STEM_CHANNELS);
+    let mut side = halved(halved(image_side));
+    let mut inputs = STEM_CHANNELS;
     let pooled = inputs * side * side;
     // The values that pass a ReLU.
     let mut activated = pooled;
@@ -102,7 +103,8 @@ fn resnet(sizes: &Resnet, image_side: f64, product_bytes: f64) -> Body {
         let inner = f64::from(inner);
         let outputs = inner * f64::from(sizes.expansion());
         for block in 0..blocks {
-            let (input_side, has_stride) = (side, stage > 0 && block == 0);
+            let input_side = side;
+            let has_stride = stage > 0 && block == 0;
             if has_stride {
                 side = halved(side);
             }

@@ -202,11 +202,9 @@ fn validation_rows_need_the_columns_that_are_used() {
     };
     check_valid(
         |columns| {
-            let (age, town, class) = (
-                of(columns, "age"),
-                of(columns, "town"),
-                of(columns, "class"),
-            );
+            let age = of(columns, "age");
+            let town = of(columns, "town");
+            let class = of(columns, "class");
             columns[age].name = "Age".into();
             columns[town].kind = ColumnKind::Numeric;
             (columns[class].nulls, columns[class].first_null) = (1, Some(3));

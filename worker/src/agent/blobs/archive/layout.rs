@@ -81,17 +81,16 @@ impl Layout {
         };
         let mut headers = tar::Builder::new(Vec::new());
         for (entry, path) in entries {
-            let (name, mut header) = (
-                path.strip_prefix(folder).map_err(io::Error::other)?,
-                tar::Header::new_gnu(),
-            );
+            let name = path.strip_prefix(folder).map_err(io::Error::other)?;
+            let mut header = tar::Header::new_gnu();
             header.set_metadata(&entry);
             headers.append_data(&mut header, name, io::empty())?;
             layout.add_bytes(&std::mem::take(headers.get_mut()));
             if entry.is_dir() {
                 continue;
             }
-            let (bytes, piece) = (entry.len(), |range| Piece::File(path.clone(), range));
+            let bytes = entry.len();
+            let piece = |range| Piece::File(path.clone(), range);
             if bytes >= own_bytes_min {
                 layout
                     .chunks

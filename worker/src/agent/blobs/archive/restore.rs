@@ -49,14 +49,16 @@ pub async fn unpack(
         .transfer_all(cached.iter().copied().collect(), to_cache)
         .await?;
 
-    let (mut places, mut rounds, mut files) =
-        (BTreeMap::new(), [Vec::new(), Vec::new()], Vec::new());
+    let mut places = BTreeMap::new();
+    let mut rounds = [Vec::new(), Vec::new()];
+    let mut files = Vec::new();
     for &(part, into) in parts {
         let (wanted, mut requests) = mpsc::channel(1);
         let starts = part.chunks.iter().scan(0, |end, chunk| {
             Some((std::mem::replace(end, *end + chunk.bytes), *chunk))
         });
-        let (chunks, root) = (BTreeMap::from_iter(starts), into.to_owned());
+        let chunks = BTreeMap::from_iter(starts);
+        let root = into.to_owned();
         let reading = tokio::spawn(on_disk(move || read_headers(&chunks, &wanted, &root)));
         while let Some((blob, answer)) = requests.recv().await {
             if cached.insert(blob) {
@@ -150,12 +152,14 @@ fn read_headers(chunks: &BTreeMap<u64, BlobRef>, wanted: &Wanted, into: &Path) -
         position: 0,
         open: None,
     };
-    let (mut archive, mut rest, mut plan) =
-        (tar::Archive::new(reader()), reader(), Plan::default());
+    let mut archive = tar::Archive::new(reader());
+    let mut rest = reader();
+    let mut plan = Plan::default();
     fs::create_dir_all(into)?;
     for entry in archive.entries_with_seek()? {
         let mut entry = entry?;
-        let (name, kind) = (entry.path()?.into_owned(), entry.header().entry_type());
+        let name = entry.path()?.into_owned();
+        let kind = entry.header().entry_type();
         // Workers store no links, so nothing leads out of the folder.
         if kind.is_symlink()
             || kind.is_hard_link()
@@ -183,15 +187,14 @@ fn read_headers(chunks: &BTreeMap<u64, BlobRef>, wanted: &Wanted, into: &Path) -
         {
             // Otherwise several ranks have saved the same file.
             path.parent().map(fs::create_dir_all).transpose()?;
-            let (mut file, start) = (File::create(path)?, entry.raw_file_position());
+            let mut file = File::create(path)?;
+            let start = entry.raw_file_position();
             let end = start.saturating_add(entry.size());
             rest.position = start;
             while rest.position < end {
                 let (chunk_start, chunk) = rest.chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
-                let (offset, count) = (
-                    rest.position - start,
-                    end.min(chunk_start + chunk.bytes) - rest.position,
-                );
+                let offset = rest.position - start;
+                let count = end.min(chunk_start + chunk.bytes) - rest.position;
                 if count == chunk.bytes && is_large(&chunk) {
                     plan.chunks.push((chunk, name.clone(), offset));
                     rest.position += count;

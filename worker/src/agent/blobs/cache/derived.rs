@@ -56,7 +56,8 @@ impl Cache {
 
     /// Deletes an entry unless it is pinned. Returns whether it is gone.
     pub(super) fn evict(&self, path: &Path) -> bool {
-        let (digest, mut state) = (digest_of(path), self.lock());
+        let digest = digest_of(path);
+        let mut state = self.lock();
         if digest.is_some_and(|digest| state.pins.contains_key(&digest)) {
             return false;
         }

@@ -82,7 +82,8 @@ impl Cache {
 
     /// Makes room for temporary files: `wanted` bytes, but at most half of the space that no attempt uses. Returns their number.
     pub fn reserve(&self, wanted: u64) -> (u64, Pin) {
-        let (capacity, mut pin) = (self.capacity(), self.pin([]));
+        let capacity = self.capacity();
+        let mut pin = self.pin([]);
         let mut state = self.lock();
         pin.reserved = wanted.min(capacity.saturating_sub(state.used()) / 2);
         state.reserved += pin.reserved;
@@ -105,7 +106,8 @@ mod tests {
             digest: Digest::of(name),
             bytes,
         };
-        let (a, b) = (blob(b"a", 60), blob(b"b", 50));
+        let a = blob(b"a", 60);
+        let b = blob(b"b", 50);
         assert!(cache.claim(&[a, b]).is_none());
         let first = cache.claim(&[a, a]).unwrap();
         let second = cache.claim(&[a]).expect("attempts share their blobs");

@@ -118,7 +118,9 @@ impl Store {
         &self,
         ranges: impl Iterator<Item = (Digest, Range<u64>)>,
     ) -> (Vec<u8>, Vec<usize>) {
-        let (mut parts, mut missing, mut total) = (Vec::new(), Vec::new(), 0);
+        let mut parts = Vec::new();
+        let mut missing = Vec::new();
+        let mut total = 0;
         let map = lock(&self.map);
         for (number, (blob, range)) in ranges.enumerate() {
             let target = |at: u64| total + (at - range.start) as usize;
@@ -206,7 +208,8 @@ impl Store {
     }
 
     fn append(&self, blob: Digest, bytes: &[u8]) -> io::Result<Place> {
-        let (length, mut current) = (bytes.len() as u64, lock(&self.writer));
+        let length = bytes.len() as u64;
+        let mut current = lock(&self.writer);
         let is_usable = |writer: &mut Writer| {
             let is_known = lock(&self.map).segments.contains_key(&writer.segment);
             is_known && writer.free.start + length <= writer.free.end
@@ -218,7 +221,8 @@ impl Store {
                 self.add_segment(blob, length)?
             }
         };
-        let (segment, offset) = (writer.segment, writer.free.start);
+        let segment = writer.segment;
+        let offset = writer.free.start;
         writer.file.write_all_at(bytes, offset)?;
         writer.free.start += length;
         *current = Some(writer);
@@ -300,7 +304,8 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let (key, end) = ((self.blob, self.range.start), self.range.end);
+        let key = (self.blob, self.range.start);
+        let end = self.range.end;
         let mut map = lock(&self.store.map);
         // The segment may have been forgotten since the bytes were written. Then nothing would ever remove the extent.
         let is_known = |place: &Place| matches!(place, Place::Stored { segment, .. } if map.segments.contains_key(segment));

@@ -63,7 +63,8 @@ impl Loader {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
         };
-        let (key, trial) = (sources.key, order.id.trial);
+        let key = sources.key;
+        let trial = order.id.trial;
         let used: BTreeMap<u32, Arc<Unpacked>> = users()
             .range((key, 0)..=(key, u32::MAX))
             .filter_map(|((_, number), copy)| Some((*number, copy.upgrade()?)))
@@ -137,7 +138,8 @@ impl Loader {
         entry: &Path,
         work: impl FnOnce(&Cache, &Path) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, AttemptEnd> {
-        let (turn, entry) = (Arc::clone(turn), entry.to_owned());
+        let turn = Arc::clone(turn);
+        let entry = entry.to_owned();
         let done = on_cache(&self.fetcher.cache, move |cache| {
             let _turn = turn;
             work(cache, &entry)

@@ -54,21 +54,18 @@ impl Loader {
                 )
             }));
         }
-        let (mut ranges, mut running) = (ranges.into_iter(), JoinSet::new());
+        let mut ranges = ranges.into_iter();
+        let mut running = JoinSet::new();
         loop {
             for (number, range) in ranges.by_ref().take(RANGES_AT_ONCE - running.len()) {
-                let (path, pack) = (
-                    index.file(number).path.to_owned(),
-                    index.spans(number, range.clone())[0].pack,
-                );
-                let (file, fetcher) = (
-                    PlacedFile {
-                        place: Arc::clone(&place),
-                        path,
-                        pack,
-                    },
-                    self.fetcher.clone(),
-                );
+                let path = index.file(number).path.to_owned();
+                let pack = index.spans(number, range.clone())[0].pack;
+                let file = PlacedFile {
+                    place: Arc::clone(&place),
+                    path,
+                    pack,
+                };
+                let fetcher = self.fetcher.clone();
                 running.spawn(async move {
                     Ok((range.start, file.read(&fetcher, range).await?, file.path))
                 });

@@ -69,7 +69,8 @@ fn add_folder(
     let mut has_files = false;
     for item in fs::read_dir(folder)? {
         let item = item?;
-        let (path, metadata) = (item.path(), item.metadata()?);
+        let path = item.path();
+        let metadata = item.metadata()?;
         let time = (metadata.mtime(), metadata.mtime_nsec());
         if metadata.is_dir() {
             match add_folder(&path, prefix, newest, seal)? {

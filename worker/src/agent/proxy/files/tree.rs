@@ -60,8 +60,10 @@ impl Tree {
             source.folder.push('/');
         }
         sources.sort_by(|a, b| a.folder.cmp(&b.folder));
-        let (mut packs, mut numbers) = (Vec::<(Pack, usize, usize)>::new(), HashMap::new());
-        let (mut runs, mut position) = (Vec::<Run>::new(), 0_u64);
+        let mut packs = Vec::<(Pack, usize, usize)>::new();
+        let mut numbers = HashMap::new();
+        let mut runs = Vec::<Run>::new();
+        let mut position = 0_u64;
         for (source, Source { index, .. }) in sources.iter().enumerate() {
             let spans_of = |file| {
                 index

@@ -27,7 +27,8 @@ train: { epochs: 1 }
 /// Imports and prepares the digits dataset.
 fn digits(dir: &Path, spec: &Spec) -> LocalData {
     let source = std::path::absolute("../configs/data/digits.csv").unwrap();
-    let (files, out) = (dir.join("files"), dir.join("prepared"));
+    let files = dir.join("files");
+    let out = dir.join("prepared");
     let imported = import(&source, &ImportOptions::default(), &files, &mut |_| true);
     let (dataset, ..) = imported.unwrap();
     let preparation = Preparation::of(spec, dataset.version).unwrap();
@@ -46,7 +47,9 @@ fn digits(dir: &Path, spec: &Spec) -> LocalData {
 }
 
 fn begin(spec: &Spec, spool: &Path) -> Begin {
-    let (sweep, number, attempt) = (SweepId(1), 1, Attempt(1));
+    let sweep = SweepId(1);
+    let number = 1;
+    let attempt = Attempt(1);
     let trial = TrialId { sweep, number };
     Begin {
         order: StartOrder {
@@ -81,10 +84,8 @@ fn evaluations_report_progress_and_end_when_told_to() {
     let data = digits(dir.path(), &spec);
     let mut models = Models::open(&spec, &DeviceSpec::Cpu, &[data]).unwrap();
     let messages = dir.path().join("messages");
-    let (inbox, outbox) = (
-        Inbox::default(),
-        Outbox::new(File::create(&messages).unwrap()),
-    );
+    let inbox = Inbox::default();
+    let outbox = Outbox::new(File::create(&messages).unwrap());
     let long_ago = Instant::now().checked_sub(Duration::from_secs(1)).unwrap();
     let mut trial = Trial {
         retention: std::sync::Arc::default(),

@@ -25,7 +25,8 @@ impl Training<'_> {
         self.finish_writing()?;
         let snapshots = self.models.snapshots().map_err(from_train_error)?;
         let id = self.trial.id();
-        let (step, epoch) = (self.step, self.step / self.steps_per_epoch);
+        let step = self.step;
+        let epoch = self.step / self.steps_per_epoch;
         let mut metrics = evaluation.metrics;
         metrics.extend(self.totals.to_manifest());
         let manifest = CheckpointManifest {

@@ -59,7 +59,8 @@ impl TrainingGroup {
     pub fn receive_state(&mut self, steps: &Steps, needs: bool) -> Result<Vec<Chunks>, GroupError> {
         let group = self.group()?;
         let mut words = vec![0f32; CHUNK_BYTES / WORD_BYTES];
-        let (mut parts, mut chunks) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut chunks = Vec::new();
         loop {
             let announced = group.all_gather(ANNOUNCEMENT_TAG, &[])?;
             let [bytes, ends_part] = announced[steps.source][..] else {
@@ -89,7 +90,8 @@ struct Sender<'a> {
 
 impl Sender<'_> {
     fn send(&mut self, ends_part: bool) -> io::Result<()> {
-        let (bytes, rank) = (std::mem::take(&mut self.filled), self.group.rank());
+        let bytes = std::mem::take(&mut self.filled);
+        let rank = self.group.rank();
         let announcement = [bytes as f64, f64::from(ends_part)];
         let chunk = &mut self.words[..bytes.div_ceil(WORD_BYTES)];
         let announced = self.group.all_gather(ANNOUNCEMENT_TAG, &announcement);

@@ -134,8 +134,8 @@ mod tests {
             let mut shell = Command::new("sh");
             shell.args(["-c", script, &command]).stdout(Stdio::piped());
             let mut shell = shell.spawn().unwrap();
-            let (mut output, mut text) =
-                (BufReader::new(shell.stdout.take().unwrap()), String::new());
+            let mut output = BufReader::new(shell.stdout.take().unwrap());
+            let mut text = String::new();
             output.read_line(&mut text).unwrap();
             let shells = Shells::terminate(shell.id(), false).unwrap();
             while shells.have_ended_well().is_none() {

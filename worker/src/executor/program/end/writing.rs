@@ -93,7 +93,8 @@ mod tests {
     #[test]
     fn a_slow_disk_counts_as_writing_and_a_log_does_not() {
         for (bytes_per_look, expected) in [(200_000, true), (50_000, false)] {
-            let (mut writing, start) = (Writing::new(Vec::new()), Instant::now());
+            let mut writing = Writing::new(Vec::new());
+            let start = Instant::now();
             for look in 0..100 {
                 assert!(look > 3 || !writing.has_compared);
                 writing.add_look(

@@ -143,7 +143,9 @@ impl Bars {
     /// between its first two values. That only shows at the second value, so this returns the state with the first one.
     pub fn add_counts(&mut self, text: &str, value: &str, counts: Counts) -> Option<String> {
         let earlier = self.counts.replace((counts, counts));
-        let ((last, first), shown, bar) = (earlier?, self.shown.as_ref()?, parse(text)?);
+        let (last, first) = earlier?;
+        let shown = self.shown.as_ref()?;
+        let bar = parse(text)?;
         self.has_inner |= self.has_steps && counts.steps > last.steps;
         if shown.value == value {
             self.counts = Some((counts, first));
@@ -186,7 +188,8 @@ impl Bars {
             self.outer = Some(bar.key());
         }
         let same = before.as_ref().filter(|it| it.value == value);
-        let (is_same, since) = (same.is_some(), same.and_then(|it| it.since));
+        let is_same = same.is_some();
+        let since = same.and_then(|it| it.since);
         self.shown = Some(Shown {
             text: text.to_owned(),
             count: bar.count.to_owned(),

@@ -314,11 +314,13 @@ impl Run<'_> {
 
     /// Compares the epochs of a program that has come to its end with the planned ones.
     fn check_epochs(&mut self) {
-        let (spec, checks) = (&self.trial.spec, &self.checks);
+        let spec = &self.trial.spec;
+        let checks = &self.checks;
         if !spec.has_planned_length() || self.program.by_steps || checks.values == 0 {
             return;
         }
-        let (planned, epochs) = (spec.budget(), self.position.epoch as u64);
+        let planned = spec.budget();
+        let epochs = self.position.epoch as u64;
         if checks.from_zero && !checks.is_first_trained && epochs == planned + 1 {
             let text = format!(
                 "the program has reported the epochs 0 to {planned}, which is one more than planned, so epoch 0 seems to be an evaluation before the training; it was counted as epoch 1, but not in trials that start from now on: leave it out"

@@ -226,7 +226,8 @@ mod tests {
     /// `script` has the words `EPOCH=VALUE`, `@STEP=VALUE`, `save`, `signal`, `next` for a printed epoch, and `wait` for a pause. Returns
     /// the reports as `STEP:VALUE`, with the steps that they replace, and a `|` after each pause.
     fn run(mut evaluations: Evaluations, script: &str) -> String {
-        let (mut position, mut now) = (ReportedPosition::default(), Instant::now());
+        let mut position = ReportedPosition::default();
+        let mut now = Instant::now();
         let mut found = Vec::new();
         for word in script.split(' ').chain(["end"]) {
             let mut line = MetricsLine::default();

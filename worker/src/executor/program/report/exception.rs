@@ -65,7 +65,8 @@ pub fn reason_line(output: &[String]) -> Option<usize> {
 
 /// The message of the first of the final panics. When a thread panics, those that wait for it often follow.
 fn panic_line(output: &[String]) -> Option<usize> {
-    let (mut found, mut later_lines) = (None, 0);
+    let mut found = None;
+    let mut later_lines = 0;
     for (at, line) in output.iter().enumerate().rev().take(SEARCHED_LINES) {
         if line.contains("thread '") && line.contains(" panicked at ") && line.ends_with(':') {
             (found, later_lines) = (Some(at + 1), 0);

@@ -202,17 +202,13 @@ impl Reader {
         let mut fields = record.splitn(8, ' ');
         let kind = fields.next()?;
         let mut number = || fields.next()?.parse::<u64>().ok();
-        let (pid, job, steps, began) = (
-            u32::try_from(number()?).ok()?,
-            number()?,
-            number()?,
-            number()?,
-        );
-        let (previous, time, bytes) = (
-            self.last,
-            self.advance(Duration::from_nanos(number()?)),
-            number()?,
-        );
+        let pid = u32::try_from(number()?).ok()?;
+        let job = number()?;
+        let steps = number()?;
+        let began = number()?;
+        let previous = self.last;
+        let time = self.advance(Duration::from_nanos(number()?));
+        let bytes = number()?;
         let text = fields.next()?;
         if kind == "start" {
             // Only a forked child begins with steps: those of its parent.

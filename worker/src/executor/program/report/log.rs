@@ -53,7 +53,8 @@ impl Log {
         let thread = thread.spawn(move || {
             let mut pipe = BufReader::new(TimedPipe(pipe));
             let mut lines = Budget::new(Instant::now(), print);
-            let (mut line, mut states) = (Vec::new(), States::default());
+            let mut line = Vec::new();
+            let mut states = States::default();
             let secret_bytes_max = secrets.iter().map(String::len).max().unwrap_or(0);
             loop {
                 // Progress bars may print for a long time without a line break.

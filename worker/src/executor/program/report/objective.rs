@@ -47,7 +47,8 @@ impl Run<'_> {
             eprintln!("{} {note}", self.trial.spec.objective.metric);
         }
         if let Some(Evaluation { at, value, .. }) = self.evaluations.take_withdrawn() {
-            let (step, epoch) = (at.step, at.epoch);
+            let step = at.step;
+            let epoch = at.epoch;
             let message = ExecutorMessage::Withdrawn { step, epoch, value };
             self.trial.outbox.send(&message);
         }

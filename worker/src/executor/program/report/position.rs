@@ -159,11 +159,9 @@ mod tests {
 
     #[test]
     fn values_and_checkpoints_without_a_position_have_different_steps() {
-        let (loss, other, saved) = (
-            (None, None, "loss"),
-            (None, None, "other"),
-            (None, None, ""),
-        );
+        let loss = (None, None, "loss");
+        let other = (None, None, "other");
+        let saved = (None, None, "");
         check("loss", &[other, loss, saved, loss, saved], &[0, 1, 1, 2, 2]);
         check("loss", &[saved, saved, saved], &[0, 1, 2]);
         check("", &[loss, loss, saved, other], &[1, 2, 2, 3]);

@@ -137,7 +137,8 @@ impl Printed {
     }
 
     fn read_metrics(&mut self, line: &str) -> Option<String> {
-        let (mut epoch, mut objective) = (None, None);
+        let mut epoch = None;
+        let mut objective = None;
         let mut values = Map::new();
         let position = self.position.clone();
         for (name, text) in self.metrics.find(line) {

@@ -37,7 +37,8 @@ impl Sources {
         folder: &Folder,
         variables: &mut BTreeMap<String, String>,
     ) -> Sources {
-        let (order, is_reporter) = (&trial.begin.order, trial.is_reporter());
+        let order = &trial.begin.order;
+        let is_reporter = trial.is_reporter();
         let reads_events = is_reporter && program.tensorboard;
         let has_new_rate = is_reporter && changed_rates(order).next().is_some();
         let wandb = match order.first_epoch {

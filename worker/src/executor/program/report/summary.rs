@@ -48,7 +48,8 @@ impl Summary {
         }
         let has_moved = place > self.place;
         if has_moved {
-            let (count, counts) = (std::mem::take(&mut self.count), self.counts);
+            let count = std::mem::take(&mut self.count);
+            let counts = self.counts;
             let (fewest, most) = counts.unwrap_or((count, count));
             self.counts = (count > 0).then(|| (fewest.min(count), most.max(count)));
             self.place = place;
@@ -94,7 +95,9 @@ mod tests {
             ("start loss 3;epoch loss 2", false),
             ("frozen loss 3;frozen loss 2;all loss 2.5;all loss 1", false),
         ] {
-            let (mut summary, mut is_found, mut epoch) = (Summary::default(), false, None);
+            let mut summary = Summary::default();
+            let mut is_found = false;
+            let mut epoch = None;
             for line in output.split(';') {
                 let (before, value) = line.rsplit_once(' ').unwrap();
                 epoch = line.split(' ').next().unwrap().parse().ok().or(epoch);

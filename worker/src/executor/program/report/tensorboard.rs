@@ -70,7 +70,8 @@ impl EventFiles {
         let [work, searched] =
             [work, searched].map(|path| path.canonicalize().unwrap_or_else(|_| path.to_owned()));
         let order = &trial.begin.order;
-        let (objective, judged) = (&trial.spec.objective.metric, &trial.judged_metrics);
+        let objective = &trial.spec.objective.metric;
+        let judged = &trial.judged_metrics;
         EventFiles {
             earlier: search(&searched).collect(),
             searched,
@@ -116,16 +117,19 @@ impl EventFiles {
             let pause = (since.elapsed() * PAUSE_FACTOR).max(SEARCH_INTERVAL);
             self.next_search = Instant::now() + pause;
         }
-        let (mut scalars, mut delay) = (Vec::new(), Duration::ZERO);
+        let mut scalars = Vec::new();
+        let mut delay = Duration::ZERO;
         for (path, file) in self.files.iter_mut().filter(|(_, file)| !file.is_damaged) {
-            let (count, last_read) = (scalars.len(), file.last_read.replace(now()));
+            let count = scalars.len();
+            let last_read = file.last_read.replace(now());
             let folder = path.strip_prefix(&self.work).unwrap_or(path).parent();
             let folder = folder.unwrap_or(Path::new(""));
             // Other errors may pass, and programs may delete their files.
             if let Err(error) = file.read(path, folder, self.started, &mut scalars)
                 && error.kind() == io::ErrorKind::InvalidData
             {
-                let (path, offset) = (path.display(), file.offset);
+                let path = path.display();
+                let offset = file.offset;
                 eprintln!("{path} is not read after byte {offset}: {error}");
                 file.is_damaged = true;
             }

@@ -71,7 +71,8 @@ impl PendingCheckpoint {
     /// # Errors
     /// A file cannot be read, or the disk cannot be written.
     pub fn write(mut self, paths: Vec<PathBuf>, beside: Option<&Path>) -> io::Result<()> {
-        let (dir, mut bytes) = (&self.dir, 0);
+        let dir = &self.dir;
+        let mut bytes = 0;
         let mut collect = || {
             fs::create_dir_all(dir.join(PARTS[0]))?;
             for path in &paths {
@@ -133,7 +134,8 @@ impl PendingCheckpoint {
 
 /// Copies a file or folder with its times. If it is a copy already, a hard link will do, but not for what a symbolic link leads to.
 fn secure(from: &Path, to: &Path, is_copy: bool) -> io::Result<()> {
-    let (entry, is_copy) = (fs::metadata(from)?, is_copy && !from.is_symlink());
+    let entry = fs::metadata(from)?;
+    let is_copy = is_copy && !from.is_symlink();
     if entry.is_dir() {
         fs::create_dir_all(to)?;
         for inner in fs::read_dir(from)? {

@@ -432,11 +432,13 @@ fn different_files(path: &Path) -> io::Error {
 }
 
 fn is_equal(a: &Path, b: &Path) -> io::Result<bool> {
-    let (mut a, mut b) = (File::open(a)?, File::open(b)?);
+    let mut a = File::open(a)?;
+    let mut b = File::open(b)?;
     if a.metadata()?.len() != b.metadata()?.len() {
         return Ok(false);
     }
-    let (mut left, mut right) = (vec![0; 1 << 20], vec![0; 1 << 20]);
+    let mut left = vec![0; 1 << 20];
+    let mut right = vec![0; 1 << 20];
     loop {
         let read = a.read(&mut left)?;
         b.read_exact(&mut right[..read])?;

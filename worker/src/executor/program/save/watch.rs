@@ -137,7 +137,8 @@ impl Watcher {
         (timeline.has_objective, timeline.started) =
             (!trial.spec.objective.metric.is_empty(), now());
         (timeline.loop_sites, timeline.usual_values) = (earlier.loop_sites, earlier.usual_values);
-        let (mut folders, told) = (earlier.folders, events.clone());
+        let mut folders = earlier.folders;
+        let told = events.clone();
         // Fails only after the program's end.
         let on_record = move |record| drop(told.send(Event::Told(record)));
         let hook = start_hook(
@@ -319,7 +320,8 @@ impl Watch {
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
                     self.add_records_of_others();
-                    let (time, pause) = (now(), self.look(true));
+                    let time = now();
+                    let pause = self.look(true);
                     self.publish(time);
                     next_look = Instant::now() + pause;
                 }
@@ -376,7 +378,8 @@ impl Watch {
         let has_no_failed_writer =
             self.writers.iter().all(is_alive) || self.others.has_first_ended_well();
         let may_wait = is_running && has_no_failed_writer && !self.others.misses_member();
-        let (copies, others) = (&self.copies, &self.others);
+        let copies = &self.copies;
+        let others = &self.others;
         if let Some(complete) = self.progress.look(
             &self.listing,
             now(),

@@ -96,7 +96,8 @@ mod tests {
     fn check(trials: &[(usize, &[usize], &[usize])]) {
         let folder = tempfile::tempdir().unwrap();
         for thread in 0..16 {
-            let (cpu, core) = (folder.path().join(format!("cpu{thread}")), thread % 8);
+            let cpu = folder.path().join(format!("cpu{thread}"));
+            let core = thread % 8;
             std::fs::create_dir_all(cpu.join(format!("node{}", core / 4))).unwrap();
             std::fs::create_dir(cpu.join("topology")).unwrap();
             std::fs::write(
@@ -106,7 +107,8 @@ mod tests {
             .unwrap();
         }
         let cores = topology::read(folder.path(), &Vec::from_iter(0..16), 0);
-        let (pool, mut running) = (format!("test-{}", machine::random().unwrap()), Vec::new());
+        let pool = format!("test-{}", machine::random().unwrap());
+        let mut running = Vec::new();
         for (count, nodes, expected) in trials {
             let claimed = Cores::claim_among(&pool, &cores, *count, nodes);
             assert_eq!(claimed.numbers(), *expected);
@@ -129,7 +131,8 @@ mod tests {
     fn a_core_has_one_owner_at_a_time() {
         let pool = format!("test-{}", machine::random().unwrap());
         let claim = |count| Cores::claim_among(&pool, &plain(&[4, 5, 6, 7, 8]), count, &[]);
-        let (first, second) = (claim(2), claim(2));
+        let first = claim(2);
+        let second = claim(2);
         assert_eq!([first.numbers(), second.numbers()], [[4, 5], [6, 7]]);
         assert!(claim(2).numbers().is_empty());
         drop(first);

@@ -74,7 +74,8 @@ impl Child {
         let log = Log::start(reader, secrets, trial.outbox.progress_reporter(), on_line)?;
         let pid = spawn(writer)?;
         let has_ended = Arc::new(AtomicBool::new(false));
-        let (flag, inbox) = (Arc::clone(&has_ended), trial.inbox.clone());
+        let flag = Arc::clone(&has_ended);
+        let inbox = trial.inbox.clone();
         let id = Pid::from_raw(i32::try_from(pid).unwrap_or_default());
         let watcher = std::thread::Builder::new().name("child".into());
         watcher.spawn(move || {
@@ -193,7 +194,8 @@ impl Child {
 /// Collects the exit status of a child. nix cannot describe an end by a real-time signal.
 #[allow(unsafe_code)]
 fn wait_for(pid: u32) -> io::Result<ExitStatus> {
-    let (pid, mut status) = (i32::try_from(pid).map_err(io::Error::other)?, 0);
+    let pid = i32::try_from(pid).map_err(io::Error::other)?;
+    let mut status = 0;
     // SAFETY: the pointer is valid during the call.
     while unsafe { libc::waitpid(pid, &raw mut status, 0) } < 0 {
         let error = io::Error::last_os_error();

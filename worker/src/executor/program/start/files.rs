@@ -29,7 +29,8 @@ impl Launch<'_> {
         let Some(setup) = &self.program.setup else {
             return Ok(None);
         };
-        let (trial, archive) = (self.trial, self.local.archive.as_ref());
+        let trial = self.trial;
+        let archive = self.local.archive.as_ref();
         let mut run = |command: Command| run_to_end(trial, command, &self.secrets, || {});
         let parent = self.local.worker_dir.join("environments");
         let seen = self.variables.affecting_setup(self.program);
@@ -109,10 +110,8 @@ impl Launch<'_> {
             .as_ref()
             .filter(|_| self.owns_folder())
         {
-            let (path, parameters) = (
-                self.folder.work.join(name),
-                parameters_json(&trial.begin.order.parameters),
-            );
+            let path = self.folder.work.join(name);
+            let parameters = parameters_json(&trial.begin.order.parameters);
             let text = ParameterFile::read(&path).and_then(|file| file.with(&parameters));
             let text = text.map_err(|problem| {
                 failed(
@@ -147,7 +146,8 @@ impl Launch<'_> {
         fs::read_dir(&place.folder).map_err(unusable)?;
         self.folder.work = place.folder.clone().into();
         if let Some(Origin { path, .. }) = restored {
-            let (own, _reading) = (self.folder.work.join(path), self.trial.outbox.storing());
+            let own = self.folder.work.join(path);
+            let _reading = self.trial.outbox.storing();
             // The user's file may be a later save, half of one, or that of a fork's parent.
             let is_of_trial = self
                 .program
@@ -162,7 +162,8 @@ impl Launch<'_> {
                 .iter()
                 .any(|word| word.contains("{resume}") || word.contains(RESUME))
             {
-                let (own, trial) = (own.display(), &self.trial.begin.order.label);
+                let own = own.display();
+                let trial = &self.trial.begin.order.label;
                 self.trial.outbox.warn("changed-checkpoint", &format!("{own} is not the stored checkpoint of {trial}: the file may be a later save, half of a save, or that of another job. The command has no {{resume}}, so the program may read that file; to put the stored checkpoint there, use bonfire checkpoint export"));
             } else {
                 eprintln!(
@@ -244,7 +245,8 @@ impl Launch<'_> {
     }
 
     fn write_parameters(&mut self) -> Result<(), AttemptEnd> {
-        let (spec, order) = (&self.trial.spec, &self.trial.begin.order);
+        let spec = &self.trial.spec;
+        let order = &self.trial.begin.order;
         let seed = spec.program_seed(&order.parameters);
         let seed_variable = self.variables.0.entry("BONFIRE_SEED".to_owned());
         seed_variable.or_insert_with(|| seed.to_string());

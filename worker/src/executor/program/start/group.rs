@@ -71,7 +71,8 @@ pub struct Joined {
 /// # Errors
 /// How the attempt ends if it must stop.
 pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
-    let (label, has_gpu) = (&trial.begin.order.label, trial.spec.resources.gpu > 0.0);
+    let label = &trial.begin.order.label;
+    let has_gpu = trial.spec.resources.gpu > 0.0;
     let mut all = LaunchVariables::new();
     let member = trial.begin.member.as_ref();
     let Some(member) = member.filter(|member| member.members > 1) else {
@@ -117,7 +118,8 @@ impl Joined {
         threads: usize,
         error_file: &Path,
     ) -> (Option<Others>, LaunchVariables, Vec<PortClaim>) {
-        let (mut all, torchrun) = (self.variables, Torchrun::find(command));
+        let mut all = self.variables;
+        let torchrun = Torchrun::find(command);
         if self.others.is_some() || torchrun.is_some() {
             all.insert("TORCHELASTIC_ERROR_FILE", error_file.display().to_string());
         }
@@ -134,7 +136,8 @@ impl Joined {
 /// leader then stops this member, and starts the trial again. Returns that end if the order comes.
 pub fn wait_for_restart(trial: &Trial<'_>, misses_worker: bool) -> Option<AttemptEnd> {
     let has_others = trial.begin.order.members.len() > 1;
-    let (since, progress) = (Instant::now(), trial.outbox.progress_reporter());
+    let since = Instant::now();
+    let progress = trial.outbox.progress_reporter();
     while (misses_worker || is_elastic(trial) && has_others) && since.elapsed() < RESTART_TIMEOUT {
         progress();
         if let Some(save) = trial.inbox.wait_end(READ_INTERVAL) {

@@ -152,7 +152,8 @@ impl Preloader {
 
 /// The id of the new process; `None` if the preloader has ended.
 fn read_answer(trial: &Trial<'_>, preloader: u32, socket: &UnixStream) -> io::Result<Option<u32>> {
-    let (mut reader, mut line) = (BufReader::new(socket), Vec::new());
+    let mut reader = BufReader::new(socket);
+    let mut line = Vec::new();
     loop {
         match reader.read_until(b'\n', &mut line) {
             Err(error) if error.kind() == ErrorKind::WouldBlock && is_running(preloader) => {

@@ -30,7 +30,8 @@ impl Launch<'_> {
 
     /// Adds to the file `BONFIRE_PARAMS` what differs from the defaults of `bonfire-trial`.
     pub(super) fn extend_plan(&self, plan: &mut Value) {
-        let (trial, spec) = (self.trial, &self.trial.spec);
+        let trial = self.trial;
+        let spec = &self.trial.spec;
         if spec.virtual_shards() > 1 {
             plan["virtual_shards"] = json!(spec.virtual_shards());
         }

@@ -31,7 +31,8 @@ impl Link {
 
     /// Waits for all members. Returns what each has said, by rank.
     pub fn exchange<T: Serialize + DeserializeOwned>(&mut self, own: &T) -> io::Result<Vec<T>> {
-        let (own, tag) = (encode(own)?, self.next_tag());
+        let own = encode(own)?;
+        let tag = self.next_tag();
         let ones = vec![1; self.size()];
         let lengths = self.group.all_gather_slices(tag, &[length(&own)], &ones);
         let lengths = read_lengths(&lengths.map_err(lost)?)?;
@@ -44,7 +45,8 @@ impl Link {
 
     /// On the first member: sends a question to all others, and returns their answers.
     pub fn ask(&mut self, question: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-        let (tag, ones) = (self.next_tag(), vec![1; self.size()]);
+        let tag = self.next_tag();
+        let ones = vec![1; self.size()];
         let group = &mut self.group;
         let sent = group.broadcast(tag, 0, &mut [length(question)]);
         sent.and_then(|()| group.broadcast(tag + 1, 0, &mut words(question)))
@@ -58,7 +60,8 @@ impl Link {
     /// On the other members: waits for a question, and answers it.
     pub fn answer(&mut self, find: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
         let tag = self.next_tag();
-        let (group, mut announced) = (&mut self.group, [0.0]);
+        let group = &mut self.group;
+        let mut announced = [0.0];
         group.broadcast(tag, 0, &mut announced).map_err(lost)?;
         let lengths = read_lengths(&announced)?;
         let mut question = vec![0.0; word_counts(&lengths)[0]];

@@ -47,7 +47,8 @@ struct Fleet {
 
 impl Fleet {
     fn new(workers: &[&[&str]], is_compared: bool) -> Fleet {
-        let (cluster, time) = (Cluster::new(), Time::default());
+        let cluster = Cluster::new();
+        let time = Time::default();
         let config = LeaderConfig {
             timeouts: crate::leader::WorkerTimeouts::WITHOUT_HEARTBEATS,
             ..LeaderConfig::default()
@@ -91,7 +92,8 @@ impl Fleet {
     }
 
     fn lead(&mut self, input: Input) {
-        let (time, cluster) = (self.time, &self.cluster);
+        let time = self.time;
+        let cluster = &self.cluster;
         let expected = self.is_compared.then(|| {
             let mut thorough = self.leader.clone();
             let agenda = &mut thorough.agenda;
@@ -161,7 +163,8 @@ impl Fleet {
             dataset: None,
             at: self.time.wall,
         };
-        let (who, command) = (format!("user{}", self.submitted % 2), Box::new(command));
+        let who = format!("user{}", self.submitted % 2);
+        let command = Box::new(command);
         self.submitted += 1;
         self.apply(None, vec![Command::By { who, command }]);
     }
@@ -220,7 +223,8 @@ fn work(workers: &[&[&str]], waiting_per_kind: usize) -> [u64; 4] {
         &|fleet| fleet.submit(&specs[0]),
         &|fleet| fleet.end(0, AttemptEnd::Reached),
         &|fleet| {
-            let (leader, cluster) = (&fleet.leader, &fleet.cluster);
+            let leader = &fleet.leader;
+            let cluster = &fleet.cluster;
             let foremost = leader.foremost_sweeps().into_iter();
             let foremost = foremost.filter_map(|id| cluster.sweep(id));
             assert!(!leader.why_sweeps(cluster, foremost).is_empty());
@@ -323,7 +327,8 @@ proptest! {
                 6 => fleet.tick(),
                 7 => {
                     let actions = [SweepAction::Pause, SweepAction::Resume, SweepAction::Cancel { save: false }, SweepAction::Delete];
-                    let (sweep, at) = (SweepId(choice as u32 / 8), fleet.time.wall);
+                    let sweep = SweepId(choice as u32 / 8);
+                    let at = fleet.time.wall;
                     let action = actions[choice % 4].clone();
                     fleet.apply(None, vec![Command::ControlSweep { sweep, action, at }]);
                 }

@@ -70,7 +70,8 @@ mod tests {
             ("1 2 3 4 ; 5", false),
             ("@0 ; @400 ; @500", false),
         ] {
-            let (mut anew, mut found) = (Anew::new(4, 400), false);
+            let mut anew = Anew::new(4, 400);
+            let mut found = false;
             for word in script.split(' ') {
                 let line = MetricsLine {
                     epoch: word.parse().ok(),

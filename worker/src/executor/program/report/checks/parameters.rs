@@ -64,7 +64,8 @@ impl Unread {
         if self.is_read || (self.is_copy_read && !has_ended) {
             return None;
         }
-        let (names, first) = (self.names.join(", "), self.names.first()?);
+        let names = self.names.join(", ");
+        let first = self.names.first()?;
         Some(format!(
             "the program does not get {names} from search.parameters, so the search has no effect on that: add an argument such as \"--{first}={{{first}}}\" to command, set parameter_file, or read bonfire.params or wandb.config"
         ))

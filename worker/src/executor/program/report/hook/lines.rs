@@ -42,13 +42,12 @@ pub(super) struct Lines {
 
 impl Lines {
     pub fn new(metrics: PrintedMetrics, objective: &str) -> Lines {
-        let (shown, shown_value) = Default::default();
         Lines {
             metrics,
             objective: objective.to_owned(),
             waiting: VecDeque::new(),
-            shown,
-            shown_value,
+            shown: Default::default(),
+            shown_value: Default::default(),
             bar: None,
             epoch: None,
         }
@@ -61,11 +60,9 @@ impl Lines {
     pub fn add(&mut self, line: &str, time: Duration, counts: Counts) -> Option<Fact> {
         let text = without_colours(line).trim_end().to_owned();
         self.metrics.find(&with_number(&text, "0.0")).next()?;
-        let (value, epoch, is_in_bar) = (
-            self.find(&self.objective, &text),
-            self.find("epoch", &text),
-            is_bar(&text),
-        );
+        let value = self.find(&self.objective, &text);
+        let epoch = self.find("epoch", &text);
+        let is_in_bar = is_bar(&text);
         let mut since = time;
         if let Some(value) = value.clone().filter(|_| is_in_bar) {
             self.bar.take_if(|(shown, _)| *shown != value);

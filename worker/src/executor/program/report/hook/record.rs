@@ -109,7 +109,9 @@ impl Fact {
                 .filter(|path| !path.is_empty())
                 .map(PathBuf::from)
         };
-        let (path, source, real) = (next(), next(), next().unwrap_or_default());
+        let path = next();
+        let source = next();
+        let real = next().unwrap_or_default();
         Some(Fact::Write(Write {
             change,
             site,

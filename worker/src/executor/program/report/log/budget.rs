@@ -158,7 +158,8 @@ mod tests {
     #[test]
     fn a_long_log_has_its_beginning_its_newest_lines_and_its_end_and_counts_the_rest() {
         for (per_second, has_gaps) in [(1, false), (50, true)] {
-            let (log, start) = (RefCell::new(Vec::new()), Instant::now());
+            let log = RefCell::new(Vec::new());
+            let start = Instant::now();
             let mut budget = Budget::new(start, |text: &str| {
                 log.borrow_mut().push(text.trim().to_owned())
             });
@@ -192,7 +193,8 @@ mod tests {
 
     #[test]
     fn a_progress_bar_is_logged_now_and_then_while_it_moves() {
-        let (mut log, start) = (String::new(), Instant::now());
+        let mut log = String::new();
+        let start = Instant::now();
         let mut budget = Budget::new(start, |text: &str| log.push_str(text));
         for second in 0..200 {
             budget.tick(start + Duration::from_secs(second), || {

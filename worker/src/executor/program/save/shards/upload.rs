@@ -55,7 +55,8 @@ pub(super) fn upload(
         progress: &progress,
         is_last: group.rank() + 1 == group.size(),
     };
-    let (folder, is_complete) = (files.folder.as_path(), files.is_complete);
+    let folder = files.folder.as_path();
+    let is_complete = files.is_complete;
     let report = |left_bytes| {
         waiting
             .outbox
@@ -188,7 +189,8 @@ impl Upload<'_> {
             .sum();
         self.progress.left_bytes.store(bytes, Ordering::Relaxed);
         // The files beside the checkpoint are an archive of their own.
-        let (beside, moved) = (folder.join(BESIDE), folder.with_extension("beside"));
+        let beside = folder.join(BESIDE);
+        let moved = folder.with_extension("beside");
         let has_beside = beside.exists();
         has_beside
             .then(|| fs::rename(&beside, &moved))
@@ -197,13 +199,11 @@ impl Upload<'_> {
         has_beside
             .then(|| fs::rename(&moved, &beside))
             .transpose()?;
-        let (mut saved, beside) = (
-            saved?,
-            has_beside
-                .then(|| self.send(&beside))
-                .transpose()?
-                .unwrap_or_default(),
-        );
+        let mut saved = saved?;
+        let beside = has_beside
+            .then(|| self.send(&beside))
+            .transpose()?
+            .unwrap_or_default();
         saved.files.extend(
             beside
                 .files

@@ -59,7 +59,8 @@ pub fn serve(
     owns_folder: bool,
     is_detached: bool,
 ) -> io::Result<Service> {
-    let (patterns, spool) = (program.checkpoint_files.clone(), trial.begin.spool.clone());
+    let patterns = program.checkpoint_files.clone();
+    let spool = trial.begin.spool.clone();
     let restored = owns_folder.then(|| Listing::read(&folder.work, &patterns));
     let (sender, records) = channel();
     // Fails only after the first member has left. The script then goes on.
@@ -359,7 +360,8 @@ impl Others {
         if self.owner(path).is_none() {
             return std::fs::copy(work.join(path), to).map(drop);
         }
-        let (mut copy, mut offset) = (File::create(to)?, 0);
+        let mut copy = File::create(to)?;
+        let mut offset = 0;
         loop {
             let piece = self.read(work, path, offset, PIECE_BYTES)?;
             copy.write_all(&piece)?;
@@ -371,7 +373,8 @@ impl Others {
     }
 
     fn ask(&self, question: &impl Serialize) -> io::Result<Option<Vec<Vec<u8>>>> {
-        let (team, question) = (self.team.as_ref(), encode(question)?);
+        let team = self.team.as_ref();
+        let question = encode(question)?;
         Ok(team.and_then(|team| team.ask(question)))
     }
 }
@@ -387,7 +390,8 @@ fn has_left() -> io::Error {
 }
 
 fn read(path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
-    let (mut file, mut piece) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut piece = Vec::new();
     file.seek(SeekFrom::Start(offset))?;
     file.take(bytes.min(PIECE_BYTES)).read_to_end(&mut piece)?;
     Ok(piece)
@@ -400,7 +404,8 @@ mod tests {
     #[test]
     fn a_save_into_a_restored_file_does_not_begin_with_the_restore() {
         let work = tempfile::tempdir().unwrap();
-        let (path, patterns) = (work.path().join("a.pt"), vec!["a.pt".to_owned()]);
+        let path = work.path().join("a.pt");
+        let patterns = vec!["a.pt".to_owned()];
         std::fs::write(&path, "restored").unwrap();
         let mut member = Member {
             hook: None,

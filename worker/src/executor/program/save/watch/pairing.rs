@@ -114,7 +114,8 @@ impl<'a> Case<'a> {
     }
 
     fn by_steps(&self, steps: u64, site: i64) -> Option<Pair> {
-        let (timeline, start) = (self.timeline, self.save.start);
+        let timeline = self.timeline;
+        let start = self.save.start;
         let next_step = timeline.time_of_step(steps + 1);
         if next_step.is_some_and(|time| self.horizon < time)
             || timeline.lacks_value_of_job(steps, self.horizon)
@@ -175,7 +176,8 @@ impl<'a> Case<'a> {
     }
 
     fn assume(&self) -> Option<Pair> {
-        let (timeline, Moment { start, end, .. }) = (self.timeline, self.save);
+        let timeline = self.timeline;
+        let Moment { start, end, .. } = self.save;
         let is_split = |after, until| {
             timeline.headings.has_any(after, until) || timeline.asides.has_any(after, until)
         };
@@ -206,7 +208,8 @@ impl<'a> Case<'a> {
                 until.saturating_sub(DELAY_MAX)
             },
         );
-        let (after, wait) = (following.filter(|_| !trains_on), until.saturating_sub(end));
+        let after = following.filter(|_| !trains_on);
+        let wait = until.saturating_sub(end);
         let expects_line =
             timeline.has_objective || timeline.saves_first() == Some(true) || wait < LINE_WAIT_MAX;
         let may_come = following.is_none() && !trains_on && self.horizon < limit && expects_line;

@@ -277,7 +277,8 @@ impl Progress {
         let save = self.save.as_mut()?;
         save.is_settled |= looks_whole && quiet >= needed;
         save.was_whole |= looks_whole && self.last_sizes.is_some();
-        let (save, moment) = (self.save.as_ref()?, self.moment()?);
+        let save = self.save.as_ref()?;
+        let moment = self.moment()?;
         let mut is_settled = save.is_settled;
         if let Some(told) = self.told {
             let lacks_part = save.parts.len() < self.last_parts.len();
@@ -445,7 +446,8 @@ impl Progress {
 
     /// `overwritten`: see [`Ended`].
     fn complete(&mut self, overwritten: Option<Duration>) -> Option<Complete> {
-        let (moment, save) = (self.moment()?, self.save.take()?);
+        let moment = self.moment()?;
+        let save = self.save.take()?;
         self.last_sizes = Some(self.sizes(&save));
         if !self.has_trained {
             self.further.add_first_delay();

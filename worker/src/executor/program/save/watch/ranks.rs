@@ -17,7 +17,8 @@ pub(super) enum Ranks {
 
 /// `processes`: their number in the whole trial.
 pub(super) fn compare(a: &Path, b: &Path, processes: u32) -> Option<Ranks> {
-    let (a, b) = (pieces(a.to_str()?), pieces(b.to_str()?));
+    let a = pieces(a.to_str()?);
+    let b = pieces(b.to_str()?);
     let mut different = (0..a.len().min(b.len())).filter(|i| a[*i] != b[*i]);
     let at = different.next()?;
     let is_rank = |piece: &str| piece.parse::<u32>().is_ok_and(|rank| rank < processes);

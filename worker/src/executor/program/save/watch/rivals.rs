@@ -34,14 +34,13 @@ struct Save<T> {
 
 impl<T> Rivals<T> {
     pub fn new(goal: Goal) -> Rivals<T> {
-        let (best, latest, best_printed, saves, counts) = Default::default();
         Rivals {
             goal,
-            best,
-            latest,
-            best_printed,
-            saves,
-            counts,
+            best: None,
+            latest: None,
+            best_printed: None,
+            saves: Default::default(),
+            counts: [0; 3],
             has_assumed: false,
         }
     }

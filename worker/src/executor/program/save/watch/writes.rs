@@ -253,7 +253,8 @@ impl Writes {
         answered: Duration,
     ) {
         let Some(path) = &write.path else { return };
-        let (job, checkpoint) = ((author.process, author.job), self.checkpoint_of(write));
+        let job = (author.process, author.job);
+        let checkpoint = self.checkpoint_of(write);
         if checkpoint.is_none() && self.sites.is_empty() && write.change != Change::Remove {
             self.leading_sites.insert(write.site);
         }

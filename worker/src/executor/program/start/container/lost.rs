@@ -64,7 +64,8 @@ fn has_no_results(path: &Path) -> bool {
 
 /// The paths below `folder` of the files that were written after `since`. Links are not followed.
 fn new_files(folder: &Path, since: SystemTime, is_skipped: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
-    let (mut open, mut found) = (VecDeque::from([PathBuf::new()]), Vec::new());
+    let mut open = VecDeque::from([PathBuf::new()]);
+    let mut found = Vec::new();
     let mut entries_left = ENTRIES_MAX;
     while let Some(parent) = open.pop_front().filter(|_| entries_left > 0) {
         let entries = fs::read_dir(folder.join(&parent)).into_iter().flatten();

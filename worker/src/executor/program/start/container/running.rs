@@ -68,7 +68,8 @@ impl Running {
             both_ends.read(true).write(true);
             both_ends.custom_flags(libc::O_NONBLOCK).open(path)
         };
-        let (mut orders, output) = (make_pipe("orders")?, make_pipe("output")?);
+        let mut orders = make_pipe("orders")?;
+        let output = make_pipe("output")?;
         let line = exports(secrets);
         if line.len() > PIPE_BYTES {
             // If the pipe cannot grow that much, the write below fails.
@@ -89,7 +90,8 @@ impl Running {
             began: Instant::now(),
             is_given_up: false,
         };
-        let (reader, writer) = (OwnedFd::from(reader), OwnedFd::from(writer));
+        let reader = OwnedFd::from(reader);
+        let writer = OwnedFd::from(writer);
         Ok((running, (reader.into(), writer.into())))
     }
 
@@ -282,7 +284,8 @@ mod tests {
     /// Runs the launcher without a container. `act` is called after the first line of the program. Returns that line, and the status.
     fn run(script: &str, act: impl Fn(&mut Running)) -> (String, ExitStatus) {
         let spool = tempfile::tempdir().unwrap();
-        let (name, value) = ("KEY".to_owned(), "a'\n$(b) \\\"".to_owned());
+        let name = "KEY".to_owned();
+        let value = "a'\n$(b) \\\"".to_owned();
         let prepared = Running::prepare(Runtime::Podman, spool.path(), &[(&name, &value)], None);
         let (mut running, (output, _)) = prepared.unwrap();
         let mut launcher = Command::new("/bin/sh");

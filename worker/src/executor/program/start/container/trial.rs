@@ -52,7 +52,8 @@ impl Launch<'_> {
 
     /// Gets the image and reports its digest.
     pub fn image(&self, name: &str) -> Result<Image, AttemptEnd> {
-        let (trial, local) = (self.trial, self.local);
+        let trial = self.trial;
+        let local = self.local;
         let label = &trial.begin.order.label;
         let source = match (self.program.local_image(), &local.image) {
             (None, _) => ImageSource::Registry {
@@ -87,10 +88,13 @@ impl Launch<'_> {
         program: &[String],
         cores: &Cores,
     ) -> Result<(Command, Option<Launcher>), AttemptEnd> {
-        let (engine, folder, spool) = (self.engine()?, &self.folder, &self.trial.begin.spool);
+        let engine = self.engine()?;
+        let folder = &self.folder;
+        let spool = &self.trial.begin.spool;
         let owner = fs::create_dir(&folder.home).and_then(|()| fs::metadata(&folder.home));
         let owner = owner.map_err(io_failed("make a home folder"))?;
-        let (mounts, all) = (self.mounts(engine), &self.variables.0);
+        let mounts = self.mounts(engine);
+        let all = &self.variables.0;
         let text = warn_of_unmounted((self.program, program), all, &mounts, Path::exists);
         // The operator's options may mount anything.
         let text = text.map(|text| match engine.options.is_empty() {
@@ -135,7 +139,8 @@ impl Launch<'_> {
 
     /// A path in `env` may be meant for the image. If this machine has it too, the program gets the machine's files instead.
     fn warn_of_hidden(&self, image: &Image, user: u32) -> Result<(), AttemptEnd> {
-        let (engine, spool) = (self.engine()?, &self.trial.begin.spool);
+        let engine = self.engine()?;
+        let spool = &self.trial.begin.spool;
         let owner = Owner::of(spool.parent().unwrap_or(spool));
         let options = match engine.runtime.is_detached() {
             // With the name and the label of the trial's container, this one is also removed after a kill.
@@ -174,7 +179,9 @@ impl Launch<'_> {
 
     /// The paths to mount, each with whether it is writable.
     fn mounts(&self, engine: &Engine) -> Vec<(PathBuf, bool)> {
-        let (local, variables, named) = (self.local, &self.variables.0, self.named_paths());
+        let local = self.local;
+        let variables = &self.variables.0;
+        let named = self.named_paths();
         // Such as the file in `NCCL_TOPO_FILE`.
         let of_network = variables.iter().filter(|(name, _)| is_of_network(name));
         let of_network = named_paths(of_network.map(|(_, value)| value));

@@ -2,7 +2,8 @@ use super::*;
 
 /// `script` has the words `[FOLDER:]TAG[=VALUE]@STEP`, and `;` for a pause. A word that begins with `+` is from a second process.
 fn run(mut lines: Lines, script: &str) -> Vec<MetricsLine> {
-    let (mut now, mut found) = (Instant::now(), Vec::new());
+    let mut now = Instant::now();
+    let mut found = Vec::new();
     for (index, word) in script.split(' ').chain([";"]).enumerate() {
         let Some((source, step)) = word.trim_start_matches('+').split_once('@') else {
             now += EPOCH_WAIT;

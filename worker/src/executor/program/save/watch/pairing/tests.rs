@@ -11,10 +11,13 @@ type Kept = Option<Vec<(usize, u64)>>;
 /// Plays a story, and asks for each pair as early as it can. A number is milliseconds, `train` changes the weights unseen, and `step` seen.
 /// The weights count their changes, and lines have that number as their epoch. Returns the weights and the pair of each save, and the rivals.
 fn play(story: &str, has_objective: bool, best: u64) -> (Vec<(u64, Pair)>, Kept) {
-    let (mut timeline, mut rivals) = (Timeline::default(), Rivals::new(Goal::Minimize));
+    let mut timeline = Timeline::default();
+    let mut rivals = Rivals::new(Goal::Minimize);
     (timeline.has_objective, timeline.read_until) = (has_objective, Duration::MAX);
-    let (mut time, mut weights, mut saves, mut pairs) =
-        (Duration::ZERO, 0, Vec::<(u64, Moment)>::new(), Vec::new());
+    let mut time = Duration::ZERO;
+    let mut weights = 0;
+    let mut saves = Vec::<(u64, Moment)>::new();
+    let mut pairs = Vec::new();
     for word in story.split_whitespace().chain(["end"]) {
         time += Duration::from_millis(word.parse().unwrap_or(1));
         weights += u64::from(["train", "step"].contains(&word));

@@ -22,9 +22,13 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
     let mut progress = Progress::new(Files::new(), None, timeline()).with_processes(2);
     let mut files = Files::new();
     let mut now = Duration::from_secs(1_000);
-    let (mut step, mut epoch, mut appended) = (0, 0, false);
-    let (mut is_open, mut stale) = (false, None);
-    let (mut copy, mut found) = (Vec::new(), Vec::new());
+    let mut step = 0;
+    let mut epoch = 0;
+    let mut appended = false;
+    let mut is_open = false;
+    let mut stale = None;
+    let mut copy = Vec::new();
+    let mut found = Vec::new();
     let mut waiting = Vec::new();
     let mut show = |progress: &mut Progress, complete: Option<Complete>, copy: &[u64], now| {
         waiting.extend(complete.map(|complete| {
@@ -287,7 +291,8 @@ fn the_first_part_of_the_first_save_waits_for_the_other_processes() {
 
 #[test]
 fn a_busy_machine_does_not_cost_a_copied_checkpoint() {
-    let (first, all) = ("value best=5 a/x=5 900", ["a [5] at 1", "a [5] at 2"]);
+    let first = "value best=5 a/x=5 900";
+    let all = ["a [5] at 1", "a [5] at 2"];
     let opened = format!("{first} value best=5 a/x=5 900 value best! 50 best=5 a/x=2 50");
     check(&opened, &all);
     check(
