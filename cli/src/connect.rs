@@ -142,7 +142,8 @@ impl Link {
             location = Location::Directory(data);
         } else {
             let token = find_token(global)?;
-            (fleet, local) = (connect(&addresses, &token).await?, Local(None));
+            fleet = connect(&addresses, &token).await?;
+            local = Local(None);
             identity::check_data_flag(global, &fleet).await?;
             location = Location::Remote { addresses, token };
         }

@@ -147,7 +147,8 @@ async fn watch(
         let text = describe(&document);
         let progress = (status.ready, first.old.saturating_sub(status.old));
         if progress > most {
-            (most, changed) = (progress, Instant::now());
+            most = progress;
+            changed = Instant::now();
         }
         if status.failures >= first.failures + FAILURES_MAX || changed.elapsed() > PROGRESS_TIMEOUT
         {

@@ -262,7 +262,8 @@ impl WorkerConfig {
         }
         let mut config = WorkerConfig::new(coordinators, token, data_dir);
         config.name = raw.name;
-        (config.accounts, config.shared) = (raw.accounts, raw.shared);
+        config.accounts = raw.accounts;
+        config.shared = raw.shared;
         config.token_file = raw.token_file.map(|file| base.join(file));
         config.labels = raw.labels;
         config.address = raw.address;

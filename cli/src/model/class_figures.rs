@@ -169,7 +169,8 @@ impl ClassCounter {
             .collect();
         for bin in &mut figures.calibration {
             let rows = bin.rows.max(1) as f64;
-            (bin.probability, bin.accuracy) = (bin.probability / rows, bin.accuracy / rows);
+            bin.probability /= rows;
+            bin.accuracy /= rows;
         }
         (metrics, figures)
     }

@@ -86,7 +86,8 @@ pub async fn take_from(
     }
     spec::warn(&file);
     if let Some(program) = &mut file.spec.program {
-        (program.env_names, program.image) = (Vec::new(), None);
+        program.env_names = Vec::new();
+        program.image = None;
     }
     let archive = program::upload(client, &file)
         .await?

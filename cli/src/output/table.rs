@@ -459,8 +459,8 @@ mod tests {
             "memory": 0, "version": "", "numerics": "", "devices": ["cpu", "cuda:0", "cuda:0", "cuda:0", "cuda:0"]
         });
         let mut lost = worker.clone();
-        (lost["reason"], lost["lost"]) =
-            (json!("it sent nothing"), json!("2026-01-31T12:00:00.000Z"));
+        lost["reason"] = json!("it sent nothing");
+        lost["lost"] = json!("2026-01-31T12:00:00.000Z");
         let found = workers(&[serde_json::from_value(lost).unwrap()]);
         assert!(
             found.contains("\nw: lost at 2026-01-31 12:00:00 UTC: it sent nothing\n"),

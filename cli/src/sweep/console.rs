@@ -25,11 +25,9 @@ pub(super) fn prepare(spec: &mut Spec) -> Result<(), Error> {
         ));
     };
     program.console = true;
-    (
-        spec.retry.attempts,
-        spec.retry.lost,
-        spec.resources.preemptible,
-    ) = (1, 0, Some(false));
+    spec.retry.attempts = 1;
+    spec.retry.lost = 0;
+    spec.resources.preemptible = Some(false);
     Ok(())
 }
 
@@ -70,7 +68,8 @@ async fn talk(link: &mut Link, sweep: &str, console: &mut Console) -> Outcome {
             ("running", _) if code.is_none() => {
                 match console::open(&link.fleet, &trial, &request).await {
                     Ok(Some(stream)) => {
-                        (code, request) = (console.talk(stream).await?, Open::Again);
+                        code = console.talk(stream).await?;
+                        request = Open::Again;
                         if code.is_none() {
                             console.terminal().ok_or_else(|| {
                                 Error::unreachable(format!("the connection to {sweep} was lost"))

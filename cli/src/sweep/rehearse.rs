@@ -138,12 +138,12 @@ pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> O
 fn reduce(spec: &mut Spec, scratch: &Scratch) {
     let has_parameters = !parameter_names(spec).is_empty();
     if let Some(search) = &mut spec.search {
-        (
-            search.limit.trials,
-            search.limit.parallel,
-            search.limit.time,
-        ) = (Some(1 + u32::from(has_parameters)), Some(1), None);
-        (search.scheduler, search.confirm, search.from) = (SchedulerKind::None, None, Vec::new());
+        search.limit.trials = Some(1 + u32::from(has_parameters));
+        search.limit.parallel = Some(1);
+        search.limit.time = None;
+        search.scheduler = SchedulerKind::None;
+        search.confirm = None;
+        search.from = Vec::new();
     }
     if let Some(program) = &mut spec.program {
         program
@@ -155,16 +155,12 @@ fn reduce(spec: &mut Spec, scratch: &Scratch) {
         program.env_names.retain(|name| name != "WANDB_MODE");
         program.reads_in_place = !program.data_files.is_empty();
     }
-    (
-        spec.objective.stop_at,
-        spec.tracking.notify,
-        spec.resources.labels,
-    ) = Default::default();
-    (
-        spec.retry.attempts,
-        spec.retry.lost,
-        spec.checkpoint.keep_last,
-    ) = (1, spec.retry.lost.max(1), 4);
+    spec.objective.stop_at = None;
+    spec.tracking.notify = Default::default();
+    spec.resources.labels = Default::default();
+    spec.retry.attempts = 1;
+    spec.retry.lost = spec.retry.lost.max(1);
+    spec.checkpoint.keep_last = 4;
 }
 
 impl Stage<'_> {
@@ -288,11 +284,9 @@ impl Stage<'_> {
                 .as_ref()
                 .and_then(|trial| Some((trial, trial.attempt_history.get(earlier)?)))
             {
-                (start.attempts, start.from_step, start.parameters) = (
-                    trial.attempt_history.len(),
-                    attempt.from_step,
-                    trial.row.parameters.clone(),
-                );
+                start.attempts = trial.attempt_history.len();
+                start.from_step = attempt.from_step;
+                start.parameters = trial.row.parameters.clone();
                 let is_own =
                     |time: &str| documents::seconds(time) >= documents::seconds(&attempt.started);
                 start.saved.extend(

@@ -83,12 +83,10 @@ pub(crate) fn limit_time(context: &Context, spec: &mut Spec) -> Result<(), Comma
         .min()
         .filter(|_| spec.limits.time.is_none() && !spec.is_external())
     {
-        (spec.limits.time, spec.limits.is_from_fleet) = (
-            Some(bonfire_domain::spec::Millis(
-                u64::from(seconds.get()) * 1_000,
-            )),
-            true,
-        );
+        spec.limits.time = Some(bonfire_domain::spec::Millis(
+            u64::from(seconds.get()) * 1_000,
+        ));
+        spec.limits.is_from_fleet = true;
     }
     check_time(context, spec)
 }

@@ -146,7 +146,8 @@ async fn wait_for_blobs(
             copy.join(folder).join(digest.hex()).exists()
         });
         if missing.count() < fewest {
-            (fewest, since) = (missing.count(), Instant::now());
+            fewest = missing.count();
+            since = Instant::now();
         }
         if fewest == 0 || !gets_more || since.elapsed() > BLOB_TIMEOUT {
             return Ok(missing);

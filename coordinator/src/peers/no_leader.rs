@@ -29,7 +29,8 @@ pub(super) async fn newer_generation(
     loop {
         tokio::time::sleep(PAUSE).await;
         if leader.borrow().is_some() {
-            (logged, checks) = (String::new(), 0);
+            logged = String::new();
+            checks = 0;
             continue;
         }
         checks += 1;

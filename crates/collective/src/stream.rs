@@ -71,7 +71,8 @@ impl Stream {
     /// # Errors
     /// The connection is lost.
     pub fn switch_to(&mut self, memory: SharedMemory) -> io::Result<()> {
-        (self.tls, self.memory) = (None, Some(memory));
+        self.tls = None;
+        self.memory = Some(memory);
         self.set_nonblocking()
     }
 

@@ -208,7 +208,8 @@ pub(crate) fn decode_snapshot(mut reader: &[u8]) -> Result<Snapshot, DecodeError
         ..Snapshot::default()
     };
     let metadata = snapshot.mut_metadata();
-    (metadata.index, metadata.term) = (index, term);
+    metadata.index = index;
+    metadata.term = term;
     metadata.set_conf_state(conf_state);
     Ok(snapshot)
 }

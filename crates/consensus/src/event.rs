@@ -167,7 +167,8 @@ impl SnapshotFile {
         let mut voters = voters.to_vec();
         voters.sort_unstable();
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (index.max(1), 1);
+        metadata.index = index.max(1);
+        metadata.term = 1;
         metadata.set_conf_state(ConfState::from((voters, Vec::new())));
         SnapshotFile(snapshot)
     }

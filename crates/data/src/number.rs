@@ -151,7 +151,8 @@ fn strip_signs_and_unit(text: &str) -> Option<(&str, bool, Option<char>)> {
     let mut negative = false;
     let mut unit = None;
     if let Some(inner) = text.strip_prefix('(').and_then(|t| t.strip_suffix(')')) {
-        (text, negative) = (inner.trim(), true);
+        text = inner.trim();
+        negative = true;
     }
     let mut signs = 0;
     loop {
@@ -176,7 +177,8 @@ fn strip_signs_and_unit(text: &str) -> Option<(&str, bool, Option<char>)> {
     }
     // SAP writes the minus sign last.
     if let Some(rest) = text.strip_suffix('-') {
-        (text, negative) = (rest, true);
+        text = rest;
+        negative = true;
         signs += 1;
     }
     (signs <= 1).then_some((text, negative, unit))

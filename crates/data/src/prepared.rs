@@ -138,7 +138,8 @@ impl Layout {
         if expanded_bytes > u64::from(manifest.row_bytes)
             && let Some(indexed) = InputFormat::indexed(&manifest.input, &manifest.encodings)
         {
-            (input, bytes) = (indexed.0, indexed.1 + TARGET_BYTES as u64 + weight_bytes);
+            input = indexed.0;
+            bytes = indexed.1 + TARGET_BYTES as u64 + weight_bytes;
         }
         if bytes != u64::from(manifest.row_bytes) {
             return Err(DataError::request(format!(

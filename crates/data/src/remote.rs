@@ -177,7 +177,8 @@ impl RemotePart {
                 && let Some(next) = rows.next_if(|next| next.0 == window || takes_window(uses))
             {
                 selected.insert(next.1);
-                (window, uses) = (next.0, uses + 1);
+                window = next.0;
+                uses += 1;
             }
             let selected = selected.finish();
             let downloaded = match selected.count() as u64 > in_memory {
@@ -185,7 +186,8 @@ impl RemotePart {
                 false => self.download_to_memory(&selected, &earlier, is_dropped),
             };
             if let Err(DataError::Write { .. }) = downloaded {
-                (rows, without_disk) = (start, Some(first_window));
+                rows = start;
+                without_disk = Some(first_window);
                 continue;
             }
             let piece = Arc::new(Piece {

@@ -39,7 +39,8 @@ pub(crate) struct Moments {
 impl Moments {
     pub fn add(&mut self, x: f64) {
         if self.count == 0 {
-            (self.min, self.max) = (x, x);
+            self.min = x;
+            self.max = x;
         }
         self.count += 1;
         let delta = x - self.mean;

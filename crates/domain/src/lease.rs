@@ -231,7 +231,8 @@ impl Work {
                 let part = parts.get_mut(part as usize).ok_or(LeaseError::OtherParts)?;
                 // It is free for a new leader.
                 if part.is_held_by(holder) || part.is_free(now) {
-                    (*part, self.rows) = (leased, rows);
+                    *part = leased;
+                    self.rows = rows;
                 }
             }
             // Also from a holder that has lost its lease.

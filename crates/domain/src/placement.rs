@@ -104,7 +104,8 @@ pub fn decide_starts(
         };
         let (alike, others): (Vec<_>, Vec<_>) = free.into_iter().partition(is_alike);
         let mut alike = within_memory(alike, memory.clone());
-        (most, in_all) = (most.max(alike.len()), in_all + alike.len());
+        most = most.max(alike.len());
+        in_all += alike.len();
         // Fewer members are possible if the spec allows it.
         loop {
             let size = alike.len().clamp(members_min, workers);

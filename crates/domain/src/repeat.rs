@@ -79,13 +79,13 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
     if !search.space.contains(&trial.parameters) {
         search.space = with_values(&search.space, &trial.parameters)?;
     }
-    (search.sampler, search.start) = (SamplerKind::Random, vec![trial.parameters.clone()]);
-    (
-        search.limit.trials,
-        search.limit.time,
-        search.limit.forgiven,
-    ) = (Some(1), None, 0);
-    (search.from, search.confirm) = (Vec::new(), None);
+    search.sampler = SamplerKind::Random;
+    search.start = vec![trial.parameters.clone()];
+    search.limit.trials = Some(1);
+    search.limit.time = None;
+    search.limit.forgiven = 0;
+    search.from = Vec::new();
+    search.confirm = None;
     search.scheduler = match (search.scheduler, end) {
         // These decide what the value of a single trial is.
         (own @ (SchedulerKind::Plateau { .. } | SchedulerKind::Wilcoxon { .. }), _) => own,

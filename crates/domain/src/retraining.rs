@@ -277,17 +277,21 @@ impl Retraining {
                     search,
                 },
             ) => {
-                (next.state, next.data) = (State::Chosen, Some(data));
-                (next.not_compared, next.next) = (not_compared, Some(search));
+                next.state = State::Chosen;
+                next.data = Some(data);
+                next.not_compared = not_compared;
+                next.next = Some(search);
             }
             (Job::Judge, JobResult::Judged { comparison, refit }) => {
-                (next.state, next.next) = (State::Judged, Some(refit));
+                next.state = State::Judged;
+                next.next = Some(refit);
                 next.not_compared = comparison.as_ref().err().cloned();
                 next.comparison = comparison.ok();
             }
             (Job::Package, JobResult::Packaged(package)) => {
                 next.other_classes.clone_from(&package.other_classes);
-                (next.state, next.package) = (State::Packaged, Some(package));
+                next.state = State::Packaged;
+                next.package = Some(package);
             }
             _ => return None,
         }

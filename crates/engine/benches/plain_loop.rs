@@ -64,7 +64,8 @@ impl Model {
                     let config = Conv2dConfig::new([from, *to as usize], [3, 3])
                         .with_padding(PaddingConfig2d::Explicit(1, 1, 1, 1));
                     convolutions.push(config.init(device));
-                    (from, side) = (*to as usize, side / 2);
+                    from = *to as usize;
+                    side /= 2;
                 }
                 Model::Cnn(Cnn {
                     convolutions,

@@ -118,7 +118,8 @@ fn gradients_of_shards_add_up_to_that_of_the_batch() {
     // Without batch normalisation and dropout, the gradients of four shards add up to that of the whole batch.
     let mut toy = mlp();
     if let ModelSpec::Mlp { dropout, norm, .. } = &mut toy.spec.model {
-        (*dropout, *norm) = (0.0, Norm::None);
+        *dropout = 0.0;
+        *norm = Norm::None;
     }
     let mut trainer = toy.build();
     let of_batch = gradient_sum(&mut *trainer, toy.batch(3, 0, 1));

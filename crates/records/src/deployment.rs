@@ -256,7 +256,8 @@ pub(crate) fn apply(
         } => {
             let mut found = deployment(connection, &name)?;
             if found.revision == revision {
-                (found.retrainings, found.revision) = (retrainings, revision + 1);
+                found.retrainings = retrainings;
+                found.revision = revision + 1;
                 found.retraining.clear();
                 if let Some(effect) = with {
                     apply_effect(connection, &mut found, *effect)?;

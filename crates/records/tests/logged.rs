@@ -156,7 +156,8 @@ fn lists_count_runs_group_children_and_compare_parameters_as_numbers() {
     assert_eq!(list(false, &search("params.lr = '10'", &[])), "1: c0");
     let mut sorted = search("", &["params.lr"]);
     assert_eq!(list(false, &sorted), "5: b0 a2 d0 c0 e0");
-    (sorted.limit, sorted.page) = (Some(2), "2".to_owned());
+    sorted.limit = Some(2);
+    sorted.page = "2".to_owned();
     assert_eq!(list(false, &sorted), "5: d0 c0");
     assert!(runs(&base.db, &[0], &search("params.lr > 0.01", &[])).is_err());
     assert_eq!(keys(&base.db, 0).unwrap().params, ["lr"]);

@@ -139,7 +139,9 @@ impl Regression {
         let error = |s: &Sample| further(s) - by_loss * loss(s) - by_gain * gain(s);
         let squares = sum(&|s| error(s) * error(s));
         let prior = PRIOR_ERROR * spread;
-        (self.mean, self.by_loss, self.by_gain) = (mean, by_loss, by_gain);
+        self.mean = mean;
+        self.by_loss = by_loss;
+        self.by_gain = by_gain;
         self.measured_variance += squares / count;
         self.variance += (squares + prior * prior) / count;
     }

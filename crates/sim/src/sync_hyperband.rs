@@ -135,7 +135,8 @@ impl Started<'_> {
         reached.retain(|(value, _)| value.is_finite());
         self.waiting = reached.into_iter().map(|(_, trial)| trial).collect();
         self.trials = self.waiting.len();
-        (self.trained, self.rungs) = (self.rungs[0], &self.rungs[1..]);
+        self.trained = self.rungs[0];
+        self.rungs = &self.rungs[1..];
     }
 }
 

@@ -53,7 +53,8 @@ pub async fn find(file: &SpecFile, reporter: Reporter) -> Result<WithNetwork, Er
         let mut model = embedding.as_model();
         let read = read(&mut model, file.folder(), precision, reporter).await;
         files.extend(read.map_err(|failure| at(&format!("data.embed.{column}.name"), failure))?);
-        (embedding.name, embedding.network) = (model.name, model.network);
+        embedding.name = model.name;
+        embedding.network = model.network;
     }
     Ok(WithNetwork { file: found, files })
 }

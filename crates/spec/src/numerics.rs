@@ -72,7 +72,8 @@ mod tests {
         let text = b"kind: sweep\nversion: 1\nname: a\ntask: regression\nmodel: { kind: mlp }\ndata: { dataset: d, label: y }";
         let has_note = |precision, gpu, classes: &[&str]| {
             let mut spec = crate::spec::check(text, &[]).unwrap();
-            (spec.train.precision, spec.resources.gpu) = (precision, gpu);
+            spec.train.precision = precision;
+            spec.resources.gpu = gpu;
             precision_note(&spec, classes).is_some()
         };
         assert!(has_note(Precision::Bf16, 0.0, &[without]));

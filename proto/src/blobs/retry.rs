@@ -69,7 +69,9 @@ impl Retries {
 
     /// Notes that the store has sent data.
     pub(super) fn note_progress(&mut self) {
-        (self.store_failures, self.waits_since, self.obstacle) = (0, None, None);
+        self.store_failures = 0;
+        self.waits_since = None;
+        self.obstacle = None;
     }
 
     /// The error for a problem with a signed address.

@@ -191,7 +191,8 @@ fn cut_pieces(entries: &[Entry]) -> Pieces {
         bytes += size;
         if bytes >= piece_bytes || end == entries.len() {
             rows.push(start..end);
-            (start, bytes) = (end, 0);
+            start = end;
+            bytes = 0;
         }
     }
     Pieces {

@@ -283,7 +283,8 @@ impl Agent {
     fn handle_link_event(&mut self, event: LinkEvent) -> Result<(), WorkerError> {
         match event {
             LinkEvent::Connected => {
-                (self.is_connected, self.was_connected) = (true, true);
+                self.is_connected = true;
+                self.was_connected = true;
                 self.step(SessionInput::Connected);
             }
             LinkEvent::Order(order) if *order == Order::Stay => {

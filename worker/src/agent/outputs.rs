@@ -236,7 +236,8 @@ impl Outputs {
             if calls::deliver(&self.fetcher, &delivery).await.is_err() {
                 report.undelivered.clone_from(&delivery.left);
             }
-            (storing.messages, report.has_failed) = (delivery.left, true);
+            storing.messages = delivery.left;
+            report.has_failed = true;
         }
         (
             storing.permits,

@@ -70,7 +70,8 @@ impl Inbox {
             order => {
                 // Orders that the previous attempt did not see before its end must not affect this one.
                 if let ExecutorOrder::Begin(_) = order {
-                    (state.end, state.peers) = (None, None);
+                    state.end = None;
+                    state.peers = None;
                     state.clients.clear();
                 }
                 state.queue.push_back(order);

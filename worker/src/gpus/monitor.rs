@@ -193,7 +193,8 @@ fn watch(gpu: &Gpu, state: &Mutex<State>, woken: &Receiver<()>) {
         }
         let measured = reading.clone().unwrap_or_default();
         state.readings.push_back(measured);
-        (state.last, state.asking_since) = (Some(Answer { asked, reading }), None);
+        state.last = Some(Answer { asked, reading });
+        state.asking_since = None;
         drop(state);
         if woken.recv_timeout(READ_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
             return;

@@ -48,7 +48,10 @@ impl Notes {
                 ("launcher", Some(pid)) => notes.launcher = u32::try_from(pid).ok(),
                 ("program", Some(pid)) => notes.program = u32::try_from(pid).ok(),
                 ("stop", _) => notes.is_stopped = true,
-                ("signal", _) => (notes.is_stopped, notes.is_signalled) = (true, true),
+                ("signal", _) => {
+                    notes.is_stopped = true;
+                    notes.is_signalled = true;
+                }
                 ("oom_kill", kills) if notes.program.is_none() => earlier_kills = kills,
                 ("oom_kill", kills) => notes.has_oom_kill = Some(kills > earlier_kills),
                 ("ended", Some(code)) => {

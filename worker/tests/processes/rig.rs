@@ -176,7 +176,10 @@ impl Rig {
             assert_eq!(attempt, Some(id(trial)));
             match event {
                 SlotEvent::Executor(message) => events.add(message),
-                SlotEvent::Died(end) => (events.died, events.end) = (true, Some(end)),
+                SlotEvent::Died(end) => {
+                    events.died = true;
+                    events.end = Some(end);
+                }
                 SlotEvent::Log(line) => eprintln!("executor: {}", line.text),
                 SlotEvent::Usage(_) => {}
                 SlotEvent::Dormant => panic!("the first slot always has a process"),

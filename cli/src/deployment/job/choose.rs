@@ -176,7 +176,10 @@ fn limit_validation(data: &mut DataSpec, share: f64) {
         } else {
             share.min(VALID_MAX)
         };
-        (split.train, split.valid, split.test, split.folds) = (1.0 - valid, valid, 0.0, 0);
+        split.train = 1.0 - valid;
+        split.valid = valid;
+        split.test = 0.0;
+        split.folds = 0;
         split.stratify = false;
     }
 }

@@ -95,7 +95,8 @@ impl ProjectCopy {
         if !left_out.is_empty()
             && let Some(words) = super::views::link(&left_out, &work)?
         {
-            (launcher, left_out) = (words, Vec::new());
+            launcher = words;
+            left_out = Vec::new();
         }
         Ok(ProjectCopy {
             launcher,

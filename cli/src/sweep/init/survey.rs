@@ -164,7 +164,8 @@ impl Survey {
         for (path, is_weights) in new {
             let file = self.written.entry(path).or_default();
             file.steps.push(steps);
-            (file.is_weights, file.is_moved) = (file.is_weights || is_weights, false);
+            file.is_weights = file.is_weights || is_weights;
+            file.is_moved = false;
         }
     }
 }

@@ -124,7 +124,7 @@ fn parameters() -> CertificateParams {
         .push(DnType::CommonName, "bonfire fleet");
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    (parameters.not_before, parameters.not_after) =
-        (date_time_ymd(2020, 1, 1), date_time_ymd(2070, 1, 1));
+    parameters.not_before = date_time_ymd(2020, 1, 1);
+    parameters.not_after = date_time_ymd(2070, 1, 1);
     parameters
 }

@@ -170,7 +170,10 @@ impl Tokens {
         let version = metadata.map(|file| (file.ino(), file.len(), file.modified().ok()));
         if version != files.version {
             match all(data) {
-                Ok(named) => (files.version, files.named) = (version, named),
+                Ok(named) => {
+                    files.version = version;
+                    files.named = named;
+                }
                 Err(error) => problem = error.to_string(),
             }
         }

@@ -107,7 +107,8 @@ pub(crate) fn store(
                 }
                 Some(job) if changes.joined.contains(job) => {
                     // Other coordinators only take over a token with a later time.
-                    (token.has_joined, token.created) = (true, token.next_change(now));
+                    token.created = token.next_change(now);
+                    token.has_joined = true;
                     token.is_inherited = false;
                 }
                 _ => {}

@@ -222,7 +222,8 @@ async fn repeat(
         return Err(found.refuse(format!("{}: {text}", found.label())));
     };
     if sweep.owner() != user().as_deref() {
-        (spec.resources.priority, spec.resources.preempt) = (spec.resources.priority.min(0), false);
+        spec.resources.priority = spec.resources.priority.min(0);
+        spec.resources.preempt = false;
     }
     let mut origin = found.origin.clone().unwrap_or_default();
     env!("CARGO_PKG_VERSION").clone_into(&mut origin.version);

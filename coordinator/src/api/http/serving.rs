@@ -269,7 +269,8 @@ async fn forward(
                 let text = format!("no server of {name} responds");
                 return error_response(StatusCode::SERVICE_UNAVAILABLE, text);
             }
-            (route, has_failed) = (Route::new(&name, body.len()), false);
+            route = Route::new(&name, body.len());
+            has_failed = false;
             sleep(RETRY_PAUSE).await;
         }
         let Ok(Some(Ok((address, result)))) = timeout(RETRY_PAUSE, open.join_next()).await else {

@@ -276,7 +276,8 @@ impl Lease {
                     return Ok(());
                 }
                 self.renew(client, true).await?;
-                (written, has_uploads) = (Instant::now(), false);
+                written = Instant::now();
+                has_uploads = false;
                 Ok(())
             };
             if let Err(fault) = renew.await {

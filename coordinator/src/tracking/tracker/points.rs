@@ -161,7 +161,8 @@ impl Points {
                     parts.filter_map(|(at, part)| Some((*part.first_steps.get(&key)?, at)));
                 let mut next: Vec<(u64, usize)> = with_key.collect();
                 next.sort_unstable();
-                (self.key, self.next) = (key, next.into());
+                self.key = key;
+                self.next = next.into();
             } else {
                 break;
             }

@@ -57,7 +57,8 @@ impl LogRange {
                     first..total.min(first + LOG_PAGE_LINES - taken)
                 }
             };
-            (before, taken) = (before + total, taken + range.len());
+            before += total;
+            taken += range.len();
             (attempt, range)
         };
         totals.into_iter().map(select).collect()

@@ -274,7 +274,8 @@ impl Files {
             while let Some((inner, inner_bytes)) = subfolders(path).into_iter().next()
                 && inner_bytes * 10 > *bytes * 9
             {
-                (*path, *bytes) = (inner, inner_bytes);
+                *path = inner;
+                *bytes = inner_bytes;
             }
         }
         largest

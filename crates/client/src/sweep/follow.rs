@@ -82,7 +82,8 @@ impl Followed<'_> {
             false => SweepProgress::of_row(&documents::read::<SweepRow>(json)?),
         };
         self.slots = self.slots.max(progress.count(TrialState::Running));
-        (progress.time_limit, progress.slots) = (self.time_limit, self.slots);
+        progress.time_limit = self.time_limit;
+        progress.slots = self.slots;
         Ok(progress)
     }
 }

@@ -39,7 +39,8 @@ fn snapshot_of(voters: Vec<u64>, learners: Vec<u64>) -> Snapshot {
         ..Snapshot::default()
     };
     let metadata = snapshot.mut_metadata();
-    (metadata.index, metadata.term) = (9, 4);
+    metadata.index = 9;
+    metadata.term = 4;
     metadata.set_conf_state(ConfState::from((voters, learners)));
     snapshot
 }

@@ -72,7 +72,8 @@ fn append(previous: (u64, u64), entries: &[(u64, u64)]) -> Message {
 fn snapshot(index: u64, term: u64, voters: &[u64]) -> Message {
     let mut message = message(MessageType::MsgSnapshot);
     let metadata = message.mut_snapshot().mut_metadata();
-    (metadata.index, metadata.term) = (index, term);
+    metadata.index = index;
+    metadata.term = term;
     metadata.set_conf_state(ConfState::from((voters.to_vec(), vec![])));
     message
 }
@@ -300,7 +301,8 @@ fn random_message(rng: &mut ChaCha8Rng, last: u64, term: u64) -> Message {
         message.entries.push(entry(index, near(message.term)));
     }
     let metadata = message.mut_snapshot().mut_metadata();
-    (metadata.index, metadata.term) = (near(last + 3), near(term.max(1)));
+    metadata.index = near(last + 3);
+    metadata.term = near(term.max(1));
     metadata.set_conf_state(ConfState::from((vec![1, 2, 3], vec![])));
     let kinds = MessageType::values();
     let frequent = [

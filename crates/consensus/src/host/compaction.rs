@@ -64,7 +64,8 @@ impl<S: StateMachine> Host<S> {
                     ..Snapshot::default()
                 };
                 let metadata = snapshot.mut_metadata();
-                (metadata.index, metadata.term) = (index, term);
+                metadata.index = index;
+                metadata.term = term;
                 metadata.set_conf_state(voters);
                 self.compaction = Compaction::Storing(snapshot.clone());
                 outputs.push(Output::StoreSnapshot(SnapshotFile(snapshot)));

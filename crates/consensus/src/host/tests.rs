@@ -381,7 +381,8 @@ fn snapshot_message(data: Vec<u8>) -> Input {
     let snapshot = message.mut_snapshot();
     snapshot.data = data.into();
     let metadata = snapshot.mut_metadata();
-    (metadata.index, metadata.term) = (50, 3);
+    metadata.index = 50;
+    metadata.term = 3;
     metadata.set_conf_state(ConfState::from((vec![1, 2, 3], vec![])));
     Input::Peer {
         from: 2,

@@ -77,7 +77,8 @@ impl Recovered {
         hard_state.commit = hard_state.commit.max(base.0);
         if hard_state.term < base.1 {
             // The node crashed after it had stored a snapshot of a later term, and before it stored that term. It has not voted in it.
-            (hard_state.term, hard_state.vote) = (base.1, 0);
+            hard_state.term = base.1;
+            hard_state.vote = 0;
         }
         LogView {
             hard_state,

@@ -97,7 +97,8 @@ pub(super) fn read<E>(
     let mut number = first_record;
     while let Some((payload, next)) = record_at(file, offset, |found| found == number) {
         on_record(offset as u64, payload)?;
-        (offset, number) = (next, number + 1);
+        offset = next;
+        number += 1;
     }
     let following = file.get(offset..).unwrap_or_default();
     let end = match last_nonzero(following) {

@@ -209,7 +209,8 @@ impl Import<'_> {
             let path = entry.file.path.as_bytes();
             version.update(&(path.len() as u64).to_le_bytes());
             version.update(path).update(&entry.digest.0);
-            (tree.files, tree.bytes) = (tree.files + 1, tree.bytes + entry.file.bytes);
+            tree.files += 1;
+            tree.bytes += entry.file.bytes;
             problems.add(&entry.file);
             if !self.is_in_place && part.last().is_none_or(|last| last.packs != entry.packs) {
                 blobs.extend(entry.packs.iter().map(|pack| pack.blob));

@@ -50,7 +50,8 @@ impl Listing {
         let mut files = 0;
         let mut bytes = 0;
         let notes = source.list(&mut |file| {
-            (files, bytes) = (files + 1, bytes + file.bytes);
+            files += 1;
+            bytes += file.bytes;
             if files > FILES_MAX {
                 let problem = format!("more than {FILES_MAX} files: put them into tar files");
                 return Err(DataError::source(&name, problem));

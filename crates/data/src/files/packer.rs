@@ -150,7 +150,8 @@ impl Packer<'_> {
     ) -> Result<(), DataError> {
         if let Some(same) = earlier.into_iter().find(|old| old.digest == entry.digest) {
             // Only its stamp is new, as after a copy.
-            (entry.packs, entry.file.offset) = (same.packs, same.file.offset);
+            entry.packs = same.packs;
+            entry.file.offset = same.file.offset;
         } else if !bytes.is_empty() {
             // A pack begins with nothing unsaved, so where it ends does not depend on the files before it. A lost pack is then usually
             // made again as it was.

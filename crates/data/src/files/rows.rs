@@ -83,7 +83,8 @@ pub(super) fn samples(archive: impl Read, length: u64) -> Option<Vec<u32>> {
             let name = entry.path_bytes();
             if key.as_deref() != Some(key_of(&name)) {
                 samples.push(blocks(start - row_start)?);
-                (row_start, key) = (start, Some(key_of(&name).to_vec()));
+                row_start = start;
+                key = Some(key_of(&name).to_vec());
             }
             file_end = entry_end;
         }

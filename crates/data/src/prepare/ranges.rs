@@ -36,7 +36,8 @@ impl StoredRows<'_> {
                 let here: Vec<u64> = here.iter().map(|row| row - first).collect();
                 self.read_file(file, &here, act)?;
             }
-            (rows, first) = (later, first + file.rows);
+            rows = later;
+            first += file.rows;
         }
         rows.is_empty().then_some(()).ok_or_else(invalid)
     }

@@ -247,7 +247,8 @@ fn text_regression_has_tokens_and_a_standardised_target() {
         column: "t".to_owned(),
         context: 2,
     });
-    (preparation.split.train, preparation.split.valid) = (0.5, 0.5);
+    preparation.split.train = 0.5;
+    preparation.split.valid = 0.5;
     let (manifest, prepared) = data.prepare(&preparation).unwrap();
     assert_eq!(
         (manifest.input, manifest.row_bytes),
@@ -412,12 +413,19 @@ fn requests_that_do_not_fit_the_data_are_refused() {
     );
     check_refused(
         "n,label\n1,1\n2,2\n",
-        |p| (p.task, p.split.train, p.split.valid) = (Task::Regression, 0.1, 0.9),
+        |p| {
+            p.task = Task::Regression;
+            p.split.train = 0.1;
+            p.split.valid = 0.9;
+        },
         "split: train gets none of the 2 usable rows: increase data.split.train, or add rows",
     );
     check_refused(
         "n,label\n1,1\n2,2\n",
-        |p| (p.task, p.split.valid) = (Task::Regression, 0.1),
+        |p| {
+            p.task = Task::Regression;
+            p.split.valid = 0.1;
+        },
         "split: valid gets none of the 2 usable rows: increase data.split.valid, or add rows",
     );
     check_refused(
@@ -448,13 +456,11 @@ fn requests_that_do_not_fit_the_data_are_refused() {
     check_refused(
         "t\nab\n",
         |p| {
-            (p.task, p.text) = (
-                Task::LanguageModel,
-                Some(TextColumn {
-                    column: "t".to_owned(),
-                    context: 8,
-                }),
-            )
+            p.task = Task::LanguageModel;
+            p.text = Some(TextColumn {
+                column: "t".to_owned(),
+                context: 8,
+            });
         },
         "split: train gets 1 bytes, but a window needs 9 (text.context is 8)",
     );

@@ -280,7 +280,8 @@ impl SourceReader {
                     chunks.push(chunk);
                     let read = self.log.bytes();
                     if open.enough.as_ref().is_some_and(|at| at.contains(&read)) {
-                        (self.open, self.is_cut) = (None, true);
+                        self.open = None;
+                        self.is_cut = true;
                         self.open_next_file()?;
                     }
                 }

@@ -71,7 +71,8 @@ impl Cluster {
 
     pub(super) fn keep_closed(&mut self, from: WorkerId, to: WorkerId, name: &str) {
         for closure in self.fleet.closures.iter_mut().filter(|c| c.worker == from) {
-            (closure.worker, closure.name) = (to, name.to_owned());
+            closure.worker = to;
+            closure.name = name.to_owned();
         }
     }
 

@@ -89,13 +89,15 @@ fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
         ));
     }
     new.account = old.account.take();
-    (new.by_steps, new.pauses) = (old.by_steps, old.pauses);
+    new.by_steps = old.by_steps;
+    new.pauses = old.pauses;
     // The data stays, but may be read in the other way. A client that sends none does not know these settings.
     if new.data_files.is_empty() || old.data_files.is_empty() {
         new.streams = old.streams;
     }
     new.data_files.clone_from(&old.data_files);
-    (new.reads_in_place, new.dots_exponents) = (old.reads_in_place, old.dots_exponents);
+    new.reads_in_place = old.reads_in_place;
+    new.dots_exponents = old.dots_exponents;
     if (&new.image, new.image_file) == (&old.image, old.image_file) {
         new.image_digest = old.image_digest.take();
     }

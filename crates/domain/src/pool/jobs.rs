@@ -85,7 +85,8 @@ impl Job {
 
     pub fn enter(&mut self, now: Now, phase: Phase) {
         if self.phase != phase {
-            (self.phase, self.since) = (phase, now);
+            self.phase = phase;
+            self.since = now;
         }
     }
 

@@ -199,7 +199,8 @@ impl Pool {
         let misfit = self.misfits.entry(demand.sweep.clone()).or_default();
         for (job, reason) in lacks {
             if misfit.jobs.len() < FAILURES_MAX && misfit.jobs.insert(job.to_owned()) {
-                (misfit.reason, misfit.at) = (reason, now);
+                misfit.reason = reason;
+                misfit.at = now;
             }
         }
     }
@@ -383,7 +384,8 @@ impl Pool {
 impl Failures {
     fn add(&mut self, now: Now, reason: String, lines: String) {
         self.count += 1;
-        (self.last_reason, self.last_lines) = (reason, lines);
+        self.last_reason = reason;
+        self.last_lines = lines;
         if self.count >= FAILURES_MAX && self.paused_until.is_none() {
             let pause_ms = (PAUSE_MS << self.pauses.min(8)).min(PAUSE_MS_MAX);
             self.paused_until = Some(Now(now.0 + pause_ms));

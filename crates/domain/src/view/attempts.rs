@@ -81,7 +81,8 @@ pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> 
         .iter()
         .find(|(until, ..)| last.started < *until)
     {
-        (program.command, program.groups) = (command.clone(), groups.clone());
+        program.command = command.clone();
+        program.groups = groups.clone();
     }
     program.name_trial(&sweep.label_of(trial.number));
     let has_resumed = last.from_step > 0

@@ -169,8 +169,12 @@ mod tests {
     fn elf(kind: u8, name: &[u8; 4], id: &[u8]) -> Vec<u8> {
         let mut file = vec![0; 120];
         file[..6].copy_from_slice(b"\x7fELF\x02\x01");
-        (file[32], file[54], file[56]) = (64, 56, 1);
-        (file[64], file[72], file[96]) = (4, 120, 16 + id.len() as u8);
+        file[32] = 64;
+        file[54] = 56;
+        file[56] = 1;
+        file[64] = 4;
+        file[72] = 120;
+        file[96] = 16 + id.len() as u8;
         file.extend([4, 0, 0, 0, id.len() as u8, 0, 0, 0, kind, 0, 0, 0]);
         file.extend(name);
         file.extend(id);

@@ -265,7 +265,8 @@ fn cnn(
                 Attribute::ints("strides", &[2, 2]),
             ];
             x = builder.op("MaxPool", &[&x], &attributes);
-            (height, width) = (height / 2, width / 2);
+            height /= 2;
+            width /= 2;
         }
     }
     let flat = builder.op("Flatten", &[&x], &[Attribute::int("axis", 1)]);

@@ -114,7 +114,8 @@ impl Channels {
                     let sums = first.iter_mut().zip(&mut second);
                     for (((x, mean), other), sums) in x.iter().zip(mean).zip(other).zip(sums) {
                         let [a, b] = terms(x - mean, *other);
-                        (*sums.0, *sums.1) = (*sums.0 + a, *sums.1 + b);
+                        *sums.0 += a;
+                        *sums.1 += b;
                     }
                 }
                 [first, second]

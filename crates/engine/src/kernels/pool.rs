@@ -108,7 +108,8 @@ impl Pool {
                                 8.. => maxima::<8>(window, x, y, winners),
                                 _ => maxima::<1>(window, x, y, winners),
                             };
-                            (channel, at) = (channel + done, at + done);
+                            channel += done;
+                            at += done;
                         }
                     }
                 }

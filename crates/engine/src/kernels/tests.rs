@@ -161,7 +161,8 @@ proptest! {
     #[test]
     fn layer_norm_equals_burns(rows in 1usize..20, width in 3usize..70, bias: bool) {
         let mut layer = LayerNormConfig::new(width).init(&device());
-        (layer.gamma, layer.beta) = (parameter(width, 2), bias.then(|| parameter(width, 3)));
+        layer.gamma = parameter(width, 2);
+        layer.beta = bias.then(|| parameter(width, 3));
         let ours = |x| layer_norm(x, layer.gamma.val(), layer.beta.as_ref().map(Param::val), 1e-5);
         check(&layer, numbers([rows, width], 0) + 2.0, ours, |x| layer.forward(x));
     }
@@ -169,7 +170,8 @@ proptest! {
     #[test]
     fn group_norm_equals_burns(shape in [1usize..4, 1..20, 2..6, 2..6]) {
         let mut layer = GroupNormConfig::new(1, shape[1]).init(&device());
-        (layer.gamma, layer.beta) = (Some(parameter(shape[1], 2)), Some(parameter(shape[1], 3)));
+        layer.gamma = Some(parameter(shape[1], 2));
+        layer.beta = Some(parameter(shape[1], 3));
         check(&layer, numbers(shape, 0) + 2.0, |x| group_norm(&layer, x), |x| layer.forward(x));
     }
 

@@ -105,7 +105,8 @@ fn starts(distinct: &[(f32, usize)], rows: usize) -> Vec<usize> {
         if bin > last_bin && index > 0 {
             starts.push(index);
         }
-        (before, last_bin) = (before + count, bin);
+        before += count;
+        last_bin = bin;
     }
     starts.sort_unstable();
     starts.dedup();

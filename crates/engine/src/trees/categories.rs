@@ -92,7 +92,8 @@ impl Categories {
         for (row, category) in self.of_rows.iter().enumerate() {
             let deviation = target(row) - mean;
             let (sum, rows) = &mut sums[*category as usize][fold(row)];
-            (*sum, *rows) = (*sum + deviation, *rows + 1.0);
+            *sum += deviation;
+            *rows += 1.0;
             squares += deviation * deviation;
         }
         let add = |folds: &[(f64, f64); FOLDS], without: usize| {

@@ -117,7 +117,8 @@ fn mean_targets(
     for (row, category) in categories.iter().enumerate() {
         if let Some(category) = category {
             let (sum, rows) = &mut sums[usize::from(*category)];
-            (*sum, *rows) = (*sum + target(row) - mean, *rows + 1.0);
+            *sum = *sum + target(row) - mean;
+            *rows += 1.0;
         }
     }
     sums.iter().map(|(sum, rows)| (sum / rows) as f32).collect()
@@ -171,7 +172,8 @@ impl Rows {
         self.bins.extend(binned.binned_data);
         self.cuts.data.extend(cuts);
         self.cuts.ends.push(self.cuts.data.len());
-        (self.cuts.cols, self.cuts.n_records) = (self.cuts.ends.len(), self.cuts.data.len());
+        self.cuts.cols = self.cuts.ends.len();
+        self.cuts.n_records = self.cuts.data.len();
         Ok(())
     }
 

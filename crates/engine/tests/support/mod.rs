@@ -207,7 +207,8 @@ pub fn every_model() -> Vec<Toy> {
 pub fn spec(model: ModelSpec, task: Task) -> Spec {
     let text = "kind: sweep\nversion: 1\nname: toy\nmodel: { kind: noop }\n";
     let mut spec = check(text.as_bytes(), &[]).unwrap();
-    (spec.model, spec.task) = (model, Some(task));
+    spec.model = model;
+    spec.task = Some(task);
     let Spec {
         loss,
         optimizer,
@@ -215,13 +216,21 @@ pub fn spec(model: ModelSpec, task: Task) -> Spec {
         train,
         ..
     } = &mut spec;
-    (loss.label_smoothing, loss.class_weights) = (0.1, ClassWeights::Balanced);
-    (optimizer.kind, optimizer.lr) = (OptimizerKind::Adamw, 0.02);
-    (optimizer.weight_decay, optimizer.clip_norm) = (0.01, Some(0.5));
-    (optimizer.momentum, optimizer.nesterov) = (0.9, true);
-    (schedule.kind, schedule.warmup) = (ScheduleKind::Cosine, 0.2);
-    (schedule.every, schedule.factor) = (1, 0.5);
-    (train.epochs, train.seed, train.log_every) = (3, 7, 1);
+    loss.label_smoothing = 0.1;
+    loss.class_weights = ClassWeights::Balanced;
+    optimizer.kind = OptimizerKind::Adamw;
+    optimizer.lr = 0.02;
+    optimizer.weight_decay = 0.01;
+    optimizer.clip_norm = Some(0.5);
+    optimizer.momentum = 0.9;
+    optimizer.nesterov = true;
+    schedule.kind = ScheduleKind::Cosine;
+    schedule.warmup = 0.2;
+    schedule.every = 1;
+    schedule.factor = 0.5;
+    train.epochs = 3;
+    train.seed = 7;
+    train.log_every = 1;
     spec
 }
 

@@ -243,7 +243,9 @@ fn with_fleet_trials(spec: &Spec, curve_units: usize) -> Spec {
     }
     spec.trials = Trials::Fleet;
     let resources = &mut spec.resources;
-    (resources.workers, resources.workers_min, resources.slots) = (1, 0, 1);
+    resources.workers = 1;
+    resources.workers_min = 0;
+    resources.slots = 1;
     resources.gpu = resources.gpu.min(1.0);
     if spec.train.epochs == u32::MAX {
         let scheduler = spec.search.as_ref().map(|search| search.scheduler);

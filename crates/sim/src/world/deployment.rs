@@ -189,7 +189,8 @@ impl World<'_> {
         }
         let has_no_faults = now > self.scenario.faults.until_ms;
         if next.is_none() && has_no_faults && self.deployment.is_as_wanted(now) {
-            (self.deployment.wanted, self.deployment.is_over) = (None, true);
+            self.deployment.wanted = None;
+            self.deployment.is_over = true;
         }
         let sweeps = self.cluster().into_iter().flat_map(Cluster::sweeps);
         let servers = sweeps.filter(|sweep| is_server(&sweep.spec));

@@ -152,7 +152,8 @@ impl World<'_> {
             .as_mut()
             .filter(|r| ends && r.end.is_none())
         {
-            (rollout.is_promoted, rollout.end) = (is_promoted, Some("decided".to_owned()));
+            rollout.is_promoted = is_promoted;
+            rollout.end = Some("decided".to_owned());
             if is_promoted {
                 database.served = rollout.version;
             }

@@ -172,7 +172,8 @@ impl Room {
         }));
         for run in self.runs.values_mut().filter(|run| run.machine == index) {
             if run.gpus.iter().any(|own| Some(own.as_str()) == gpu) {
-                (run.end_s, run.end) = (self.now_s, failed(Failure::Command, "exit code 1"));
+                run.end_s = self.now_s;
+                run.end = failed(Failure::Command, "exit code 1");
             }
         }
         self.heartbeat(index);
@@ -181,7 +182,8 @@ impl Room {
     /// The programs on this machine fail at its next step.
     pub fn fail_programs(&mut self, index: usize) {
         for run in self.runs.values_mut().filter(|run| run.machine == index) {
-            (run.end_s, run.end) = (self.now_s, failed(Failure::Command, "exit code 1"));
+            run.end_s = self.now_s;
+            run.end = failed(Failure::Command, "exit code 1");
         }
     }
 
@@ -221,7 +223,8 @@ impl Room {
         let machine = &mut self.machines[index];
         machine.info.worker = WorkerId(worker.0 + 1);
         machine.info.name = format!("m{index}-{:04}", worker.0 + 1);
-        (machine.replaces, machine.next_event) = (keeps_folder.then_some(worker), 1);
+        machine.replaces = keeps_folder.then_some(worker);
+        machine.next_event = 1;
         self.connect(index);
     }
 

@@ -249,7 +249,8 @@ impl World {
         for (name, job) in &mut self.jobs {
             match job.state {
                 JobState::Queued(_) if running < self.behaviour.nodes => {
-                    (job.state, job.started) = (JobState::Running, self.now);
+                    job.state = JobState::Running;
+                    job.started = self.now;
                     running += 1;
                 }
                 JobState::Queued(_) => queued += 1,

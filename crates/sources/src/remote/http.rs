@@ -236,7 +236,8 @@ impl Server {
                 }
             }
             status if status.is_success() => {
-                (partial.bytes, partial.headers) = (0, response.headers().clone());
+                partial.bytes = 0;
+                partial.headers = response.headers().clone();
             }
             status => {
                 let body = response.chunk().await.ok().flatten().unwrap_or_default();

@@ -118,7 +118,9 @@ impl Messages<'_> {
             Change::Truncate => {
                 self.file.flush().map_err(cannot_write_rows)?;
                 self.file = BufWriter::new(File::create(&self.path).map_err(cannot_write_rows)?);
-                (self.rows, self.unknown_deletes, self.is_truncated) = (0, 0, true);
+                self.rows = 0;
+                self.unknown_deletes = 0;
+                self.is_truncated = true;
                 self.deleted.clear();
             }
         }

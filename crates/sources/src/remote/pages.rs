@@ -106,7 +106,8 @@ pub async fn fetch(server: &mut Server, remote: &Remote, folder: &Path) -> Resul
             ));
         }
         file.write_all(&lines).map_err(cannot_write_rows)?;
-        (previous, signs) = (lines, Signs::of(&headers, &response));
+        previous = lines;
+        signs = Signs::of(&headers, &response);
         if !progress
             .advance(&signs, &response, rows.len() as u64)
             .map_err(in_source)?

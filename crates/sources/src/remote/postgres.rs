@@ -71,7 +71,9 @@ pub async fn fetch(
                 objection,
             };
             let update = remote.update_query(options, '"', &table)?;
-            (sql, fetched.position, fetched.is_all) = (update.sql, update.position, update.is_all);
+            sql = update.sql;
+            fetched.position = update.position;
+            fetched.is_all = update.is_all;
         } else {
             sql =
                 new_rows_query(remote, &client, options, &catalog, objection, &mut fetched).await?;

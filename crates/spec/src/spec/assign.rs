@@ -179,7 +179,8 @@ pub(super) fn scalar_of(value: &Value) -> Scalar {
 /// Resets fields that do not belong to the kinds in the spec, so that equal trials have equal specs.
 fn reset_other_kinds(spec: &mut Spec) {
     if spec.model.is_trees() {
-        (spec.optimizer, spec.schedule) = (defaults::OPTIMIZER, defaults::SCHEDULE);
+        spec.optimizer = defaults::OPTIMIZER;
+        spec.schedule = defaults::SCHEDULE;
     }
     let optimizer = &mut spec.optimizer;
     if optimizer.kind == OptimizerKind::Sgd {

@@ -53,7 +53,8 @@ impl SpecText {
         }
         wanted.objective.value = stored.objective.value;
         if stored.limits.is_from_fleet && wanted.limits.time.is_none() {
-            (wanted.limits.time, wanted.limits.is_from_fleet) = (stored.limits.time, true);
+            wanted.limits.time = stored.limits.time;
+            wanted.limits.is_from_fleet = true;
         }
         let limits = Limits::between(&stored, &wanted);
         wanted.train.epochs = stored.train.epochs;

@@ -13,7 +13,8 @@ pub fn place(problems: &mut [Problem], text: &[u8]) {
     dots::expand(SWEEP, &mut root, &mut Sink::default());
     for problem in problems.iter_mut().filter(|p| p.line == 0) {
         if let Some(at) = find(&root, &problem.path) {
-            (problem.line, problem.column) = (at.line, at.column);
+            problem.line = at.line;
+            problem.column = at.column;
         }
     }
 }

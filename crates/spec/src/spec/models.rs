@@ -181,7 +181,10 @@ impl ModelSpec {
             | ModelSpec::Cnn { dropout, .. }
             | ModelSpec::Transformer { dropout, .. }
             | ModelSpec::Pretrained(PretrainedSpec { dropout, .. }) => *dropout = 0.0,
-            ModelSpec::Noop { x, sleep_ms } => (*x, *sleep_ms) = (0.0, Millis(0)),
+            ModelSpec::Noop { x, sleep_ms } => {
+                *x = 0.0;
+                *sleep_ms = Millis(0);
+            }
             ModelSpec::Trees(trees) => *trees = TreesSpec::default(),
             ModelSpec::Linear | ModelSpec::Custom { .. } => {}
         }
@@ -235,7 +238,8 @@ impl ModelSpec {
                     });
                     in_channels = outputs;
                     if height >= 2 && width >= 2 {
-                        (height, width) = (height / 2, width / 2);
+                        height /= 2;
+                        width /= 2;
                     }
                 }
                 let inputs = in_channels.saturating_mul(height).saturating_mul(width);

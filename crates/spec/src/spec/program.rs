@@ -142,7 +142,8 @@ impl Program {
     /// Takes what was added to the program of a sweep when it was submitted, or later.
     pub(super) fn complete_from(&mut self, stored: &Program) {
         self.archive = stored.archive;
-        (self.account, self.runs_once) = (stored.account.clone(), stored.runs_once);
+        self.account = stored.account.clone();
+        self.runs_once = stored.runs_once;
         if let Some((own, stored)) = self
             .here
             .as_mut()
@@ -154,7 +155,8 @@ impl Program {
         self.image_file = stored.image_file;
         self.image_digest.clone_from(&stored.image_digest);
         self.data_files.clone_from(&stored.data_files);
-        (self.reads_in_place, self.dots_exponents) = (stored.reads_in_place, stored.dots_exponents);
+        self.reads_in_place = stored.reads_in_place;
+        self.dots_exponents = stored.dots_exponents;
         if let (Some(build), Some(stored)) = (&mut self.build, &stored.build) {
             build.platform.clone_from(&stored.platform);
         }

@@ -259,10 +259,8 @@ mod tests {
         };
         let two = "resources: { workers: 2 }\n";
         let mut stored = spec("norm: batch", 64, two);
-        (
-            stored.train.virtual_shards,
-            stored.train.avoids_small_shards,
-        ) = (0, false);
+        stored.train.virtual_shards = 0;
+        stored.train.avoids_small_shards = false;
         assert_eq!((stored.virtual_shards(), stored.last_batch_min()), (8, 16));
         for (shards, matches) in [("", true), ("auto", true), ("2", false)] {
             let train = format!("{two}train: {{ virtual_shards: {shards} }}");

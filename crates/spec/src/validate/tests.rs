@@ -197,7 +197,10 @@ fn labels_that_cannot_be_predicted() {
     );
     check_data(
         "label: class, features: [age], missing: error",
-        |columns| (columns[3].nulls, columns[3].first_null) = (2, Some(7)),
+        |columns| {
+            columns[3].nulls = 2;
+            columns[3].first_null = Some(7);
+        },
         &[
             "data.label: the label \"class\" is empty in 2 rows, the first is row 7; set data.missing: drop to leave these rows out",
         ],
@@ -268,7 +271,8 @@ fn too_few_rows_for_batch_normalisation_are_refused_if_all_rows_are_known() {
 #[test]
 fn missing_values_and_empty_splits() {
     let with_nulls = |columns: &mut Vec<Column>| {
-        (columns[0].nulls, columns[0].first_null) = (1, Some(3));
+        columns[0].nulls = 1;
+        columns[0].first_null = Some(3);
         columns[2].nulls = 6;
     };
     check_data(
@@ -315,7 +319,10 @@ fn images_and_texts() {
     );
     check(
         &format!("{cnn}{{ column: photo, shape: [1, 28, 28] }}, missing: error }}"),
-        |columns| (columns[5].nulls, columns[5].first_null) = (1, Some(3)),
+        |columns| {
+            columns[5].nulls = 1;
+            columns[5].first_null = Some(3);
+        },
         90,
         &[
             "data.image.column: \"photo\" is empty in row 3, and a missing image cannot be filled in; set data.missing: drop to leave such rows out",
@@ -443,10 +450,12 @@ fn notices_explain_unused_columns_and_filled_cells() {
         ]
     );
     let with_nulls = |columns: &mut Vec<Column>| {
-        (columns[0].nulls, columns[0].first_null) = (1, Some(3));
+        columns[0].nulls = 1;
+        columns[0].first_null = Some(3);
         columns[1].nulls = 2;
         columns[2].nulls = 6;
-        (columns[3].nulls, columns[3].first_null) = (1, Some(5));
+        columns[3].nulls = 1;
+        columns[3].first_null = Some(5);
     };
     assert_eq!(
         notices("label: class, drop: [body, photo]", &with_nulls),

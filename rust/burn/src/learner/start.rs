@@ -77,7 +77,8 @@ impl<'a, M: LearnerModel> Training<'a, M> {
         let model = crate::synchronize(self.learner.model(), &mut self.group)?;
         self.learner.load_model(model.into_record());
         // burn has already loaded the epoch that `SupervisedTraining::checkpoint` names.
-        (self.state.seed, self.state.epochs) = (seed, self.components.checkpoint.unwrap_or(0));
+        self.state.seed = seed;
+        self.state.epochs = self.components.checkpoint.unwrap_or(0);
         Ok(())
     }
 

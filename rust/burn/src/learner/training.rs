@@ -249,7 +249,8 @@ impl<M: LearnerModel> Training<'_, M> {
 
     fn count_epoch(&mut self) {
         self.state.epochs += 1;
-        (self.state.rows_done, self.state.batches_done) = (0, 0);
+        self.state.rows_done = 0;
+        self.state.batches_done = 0;
     }
 
     fn has_converged(&mut self, epoch: usize) -> Result<bool> {

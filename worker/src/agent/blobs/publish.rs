@@ -34,7 +34,8 @@ pub async fn upload(
         Content::Manifest => files.clear(),
         Content::Files { .. } => {
             let (manifest, chunks) = upload_draft(fetcher, written.dir.clone()).await?;
-            (written.manifest, written.chunks) = (Some(manifest), chunks);
+            written.manifest = Some(manifest);
+            written.chunks = chunks;
         }
     }
     files.extend(written.manifest);

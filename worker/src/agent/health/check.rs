@@ -109,7 +109,10 @@ async fn repeat(command: String, config: CheckConfig, mark: PathBuf, state: watc
             Some(_) => config.interval.min(FAILING_INTERVAL_MAX),
             None => config.interval,
         };
-        state.send_modify(|state| (state.problem, state.answered) = (problem, asked));
+        state.send_modify(|state| {
+            state.problem = problem;
+            state.answered = asked;
+        });
         let request = async { requests.wait_for(|state| state.asked > asked).await.is_ok() };
         let _ = tokio::time::timeout(pause, request).await;
     }

@@ -55,7 +55,8 @@ impl SharedMemory {
         self.has_leftovers |= end.is_some_and(|end| *end != AttemptEnd::Reached);
         if self.has_leftovers && !is_in_use {
             self.remove_new();
-            (self.has_leftovers, self.is_crowded) = (false, false);
+            self.has_leftovers = false;
+            self.is_crowded = false;
         } else if matches!(end, Some(AttemptEnd::Failed { .. } | AttemptEnd::Lost(_))) {
             self.is_crowded = bytes(self.new_paths()) > self.new_bytes_max;
         }

@@ -127,7 +127,8 @@ impl Loader {
                 Some(json) => self.report_prepared(key, slot, json).await?,
                 None => self.prepare(preparation, slot, pieces).await?,
             };
-            (pieces, may_divide) = (StoredPieces::Ignore, false);
+            pieces = StoredPieces::Ignore;
+            may_divide = false;
             // The coordinator accepts the first manifest for a key, but none whose files are missing. The data is then prepared again.
             if let Some(json) = self.wait_accepted(key, bytes).await? {
                 return Ok(json);

@@ -106,10 +106,8 @@ impl Rules<'_> {
                 Ok(()) if file.bytes > room => NO_ROOM,
                 Ok(()) if !all.take(file) => ABOVE_ALL_LIMITS,
                 Ok(()) => {
-                    (allowed, room) = (
-                        allowed.saturating_sub(if is_wanted { 0 } else { file.bytes }),
-                        room - file.bytes,
-                    );
+                    allowed = allowed.saturating_sub(if is_wanted { 0 } else { file.bytes });
+                    room -= file.bytes;
                     return Fate::Store { is_large };
                 }
             };

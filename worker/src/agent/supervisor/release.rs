@@ -46,11 +46,9 @@ impl SlotSupervisors {
             let needed = COPIES * attempt.progress.largest_bytes;
             if free_bytes(self.loaders.own.spool()) >= FREE_BYTES_MIN + promised + needed {
                 promised += needed;
-                (
-                    attempt.has_released_slot,
-                    attempt.listening,
-                    attempt.data_files,
-                ) = (true, None, None);
+                attempt.has_released_slot = true;
+                attempt.listening = None;
+                attempt.data_files = None;
                 attempt.pins.clear();
                 inputs.extend([
                     SessionInput::Executor {

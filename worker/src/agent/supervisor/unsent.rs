@@ -95,8 +95,9 @@ impl SlotSupervisors {
     pub(in crate::agent) fn adopt(&mut self, mut unsent: UnsentAttempt) -> Vec<SessionInput> {
         let loader = self.loaders.for_spool(unsent.spool.as_deref());
         if loader.is_none() {
-            (unsent.spool, unsent.uploads, unsent.end) =
-                (None, Vec::new(), AttemptEnd::Lost(LostCause::WorkerGone));
+            unsent.spool = None;
+            unsent.uploads = Vec::new();
+            unsent.end = AttemptEnd::Lost(LostCause::WorkerGone);
         }
         let loader = loader.unwrap_or(&self.loaders.own).clone();
         let outputs = self.loaders.own.outputs();

@@ -55,7 +55,8 @@ impl Progress {
     pub fn add(&mut self, message: ExecutorMessage) {
         match message {
             ExecutorMessage::Storing(true) => {
-                (self.storing, self.since) = (self.storing + 1, Some(Instant::now()));
+                self.storing += 1;
+                self.since = Some(Instant::now());
             }
             ExecutorMessage::Storing(false) => self.storing = self.storing.saturating_sub(1),
             ExecutorMessage::Uploading { left_bytes } => self.shared_left_bytes = left_bytes,

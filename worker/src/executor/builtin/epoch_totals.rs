@@ -44,7 +44,8 @@ impl EpochTotals {
     /// Adds the rows of a step.
     pub(super) fn add_rows(&mut self, rows: u64, marks: u64) {
         if let Some((total, marks_sum)) = &mut self.rows {
-            (*total, *marks_sum) = (*total + rows, *marks_sum + marks);
+            *total += rows;
+            *marks_sum += marks;
         }
     }
 

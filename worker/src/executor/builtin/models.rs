@@ -363,7 +363,10 @@ impl Models {
             continued?;
             for (name, value) in metrics.map_err(from_train_error)? {
                 match sums.iter_mut().find(|(other, ..)| *other == name) {
-                    Some((_, sum, count)) => (*sum, *count) = (*sum + value, *count + 1.0),
+                    Some((_, sum, count)) => {
+                        *sum += value;
+                        *count += 1.0;
+                    }
                     None => sums.push((name, value, 1.0)),
                 }
             }

@@ -127,7 +127,8 @@ impl Folder {
     /// Uses the working directory of another member instead.
     pub fn work_in(&mut self, trial_dir: &Path) -> io::Result<()> {
         self.guest_lock = Some(Lock::SHARED.waiting().take(&guest_lock(trial_dir))?);
-        (self.work, self.private) = (work_folder(trial_dir), work_folder(trial_dir));
+        self.work = work_folder(trial_dir);
+        self.private = work_folder(trial_dir);
         fs::remove_file(work_folder(&self.spool))?;
         symlink(&self.work, work_folder(&self.spool))
     }

@@ -87,7 +87,8 @@ impl SpeedTest {
     pub fn step(&self) -> Result<Trained, TrainError> {
         let mut architecture = self.architecture.clone();
         if let Architecture::Bert(sizes) = &mut architecture {
-            (sizes.dropout, sizes.attention_dropout) = (0.0, 0.0);
+            sizes.dropout = 0.0;
+            sizes.attention_dropout = 0.0;
         }
         let mut trainer = self.build(
             architecture,
@@ -201,12 +202,10 @@ mod tests {
     fn a_step_reaches_the_first_layer_and_a_wrong_gradient_there_is_found() {
         let [_, (_, mut architecture, _)] = networks();
         if let Architecture::Bert(sizes) = &mut architecture {
-            (
-                sizes.layers,
-                sizes.width,
-                sizes.inner_width,
-                sizes.vocabulary,
-            ) = (1, 24, 48, 251);
+            sizes.layers = 1;
+            sizes.width = 24;
+            sizes.inner_width = 48;
+            sizes.vocabulary = 251;
         }
         let step = |precision| {
             let test = SpeedTest {

@@ -48,7 +48,8 @@ pub(super) fn reload_if_replaced() {
 pub(super) fn open() -> Result<Option<Arc<Nvml>>, String> {
     let mut library = lock();
     if MUST_RELOAD.swap(false, Ordering::AcqRel) {
-        (library.session, library.loaded) = (None, None);
+        library.session = None;
+        library.loaded = None;
     }
     if library.session.is_some() {
         return Ok(library.session.clone());

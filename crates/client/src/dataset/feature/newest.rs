@@ -64,7 +64,8 @@ pub async fn publish(
             rows.push(row);
             if bytes >= REQUEST_BYTES {
                 put(rows, false).await?;
-                (rows, bytes) = (Vec::new(), 0);
+                rows = Vec::new();
+                bytes = 0;
             }
         }
     }

@@ -87,7 +87,8 @@ mod tests {
             serde_json::from_value(row).unwrap()
         };
         progress.running = running.iter().map(row).collect();
-        (progress.slots, progress.epochs) = (slots, epochs);
+        progress.slots = slots;
+        progress.epochs = epochs;
         assert_eq!(progress.seconds_left(), Some(expected));
     }
 

@@ -39,7 +39,8 @@ fn snapshot(index: u64, term: u64) -> Snapshot {
         ..Snapshot::default()
     };
     let metadata = snapshot.mut_metadata();
-    (metadata.index, metadata.term) = (index, term);
+    metadata.index = index;
+    metadata.term = term;
     metadata.set_conf_state(ConfState::from((vec![1], vec![])));
     snapshot
 }

@@ -45,7 +45,8 @@ fn rows_of_a_group_are_in_the_same_part() {
         grouped_rows(|g| g.to_string()),
     ] {
         let mut preparation = split_by(&data, SplitBy::Group, "who");
-        (preparation.split.train, preparation.split.test) = (0.6, 0.2);
+        preparation.split.train = 0.6;
+        preparation.split.test = 0.2;
         let [train, valid, test] = parts(&data, &preparation);
         assert_eq!((train.len(), valid.len(), test.len()), (120, 40, 40));
         let groups = |rows: &[i64]| -> BTreeSet<i64> { rows.iter().map(|i| i * 7 % 20).collect() };
@@ -152,7 +153,8 @@ pub(super) fn prepare_both(
     }
     let mut preparation = data.preparation(Task::Classification, "y");
     preparation.valid = Some(valid.dataset.version);
-    (preparation.split.train, preparation.split.valid) = (1.0, 0.0);
+    preparation.split.train = 1.0;
+    preparation.split.valid = 0.0;
     let manifest = prepare(
         &data.dataset,
         Some(&valid.dataset),

@@ -316,7 +316,9 @@ impl Ledger {
             if trials < SWEEP_TRIALS {
                 return None;
             }
-            (all, sweep, who) = (own, Some(id.trial.sweep), format!("{trials} of its trials"));
+            all = own;
+            sweep = Some(id.trial.sweep);
+            who = format!("{trials} of its trials");
         }
         Some(Charge {
             site: Site {

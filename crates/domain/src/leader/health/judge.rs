@@ -304,7 +304,8 @@ impl Leader {
                 || ledger.is_suspect(id, &incident, works)
         };
         let is_excused = needs_excuse && excuses < EXCUSES_MAX && is_worth_a_try();
-        (incident.is_excused, incident.keeps_away) = (is_excused, is_excused);
+        incident.is_excused = is_excused;
+        incident.keeps_away = is_excused;
         self.health.ledger.incidents.insert(id, incident);
         Some(())
     }

@@ -124,7 +124,8 @@ impl Agenda {
             && time.now.since(since) >= self.config.patience_ms()
             && let Some(mut entry) = self.remove(id)
         {
-            (entry.ran_ms, entry.rank.is_long) = (0, false);
+            entry.ran_ms = 0;
+            entry.rank.is_long = false;
             self.insert(entry);
         }
         closed

@@ -299,7 +299,8 @@ impl<'a> Round<'a> {
             for place in &places {
                 self.load.add(spec, place);
             }
-            (left, allowed) = (left - 1, allowed - places.len());
+            left -= 1;
+            allowed -= places.len();
             got += size(spec, places.len());
             self.holders.push(Holder {
                 sweep,

@@ -67,7 +67,8 @@ impl CnnConfig<'_> {
             });
             channels = next;
             if fits {
-                (height, width) = (height / 2, width / 2);
+                height /= 2;
+                width /= 2;
             }
         }
         Cnn {

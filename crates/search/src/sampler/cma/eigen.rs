@@ -193,7 +193,9 @@ impl Solver {
         let mut s2 = 0.0;
         let second = self.off_diagonal[l + 1];
         for i in (l..m).rev() {
-            (c3, c2, s2) = (c2, c, s);
+            c3 = c2;
+            c2 = c;
+            s2 = s;
             let g = c * self.off_diagonal[i];
             let h = c * p;
             let r = libm::hypot(p, self.off_diagonal[i]);

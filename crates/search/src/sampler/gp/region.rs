@@ -115,9 +115,11 @@ fn side(losses: impl Iterator<Item = Option<f64>>, dimensions: usize) -> f64 {
             false => (0, failures + 1),
         };
         if successes == SUCCESSES {
-            (side, successes) = (f64::min(side * 2.0, SIDE_MAX), 0);
+            side = f64::min(side * 2.0, SIDE_MAX);
+            successes = 0;
         } else if failures == failures_max {
-            (side, failures) = (side / 2.0, 0);
+            side /= 2.0;
+            failures = 0;
         }
         if side < SIDE_MIN {
             side = SIDE;

@@ -24,7 +24,8 @@ pub fn apply(settings: &mut Settings) -> Result<ClientConfig, Error> {
     let authority = file(settings, "sslrootcert", "root.crt");
     let (mut mode, mut check) = mode(settings, authority.as_deref())?;
     if !sockets.contains(&false) {
-        (mode, check) = ("disable", Check::Nothing);
+        mode = "disable";
+        check = Check::Nothing;
     }
     settings.insert("sslmode".to_owned(), mode.to_owned());
     let is_encrypted = mode != "disable";

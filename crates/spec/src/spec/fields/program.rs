@@ -104,7 +104,8 @@ pub(in super::super) const FIELDS: &[Field] = &[
         },
         |s, v| {
             if let Some(program) = &mut s.program {
-                (program.tensorboard, program.wandb) = (v == TENSORBOARD, v == WANDB);
+                program.tensorboard = v == TENSORBOARD;
+                program.wandb = v == WANDB;
                 program.metrics = serde_json::from_value(v).unwrap_or_default();
             }
         },

@@ -30,7 +30,10 @@ fn group_columns_that_cannot_be_used() {
     );
     check_split(
         "by: group, column: town",
-        |columns| (columns[2].nulls, columns[2].first_null) = (4, Some(7)),
+        |columns| {
+            columns[2].nulls = 4;
+            columns[2].first_null = Some(7);
+        },
         &[
             "data.split.column: \"town\" is empty in 4 rows, the first is row 7, and each row needs a group; fill in these cells, or leave the rows out with data.missing: drop",
         ],
@@ -126,7 +129,8 @@ fn validation_rows_need_no_values_in_a_column() {
     let data = "data: { dataset: d, valid: v, label: class, features: [age] }";
     let spec = complete(&spec_of(&format!("{TABLE}{data}")), &columns(), 90);
     let mut valid = columns();
-    (valid[0].nulls, valid[0].mean) = (9, None);
+    valid[0].nulls = 9;
+    valid[0].mean = None;
     let found = validate_validation_rows(&spec, &columns(), &valid, Rows::All(9));
     assert_eq!(found, Ok(()));
 }
@@ -207,7 +211,8 @@ fn validation_rows_need_the_columns_that_are_used() {
             let class = of(columns, "class");
             columns[age].name = "Age".into();
             columns[town].kind = ColumnKind::Numeric;
-            (columns[class].nulls, columns[class].first_null) = (1, Some(3));
+            columns[class].nulls = 1;
+            columns[class].first_null = Some(3);
         },
         &[
             "data.valid: has no column \"age\", which the dataset has; did you mean \"Age\"?",

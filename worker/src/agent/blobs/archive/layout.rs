@@ -129,7 +129,8 @@ impl Layout {
                 .last_mut()
                 .into_iter()
                 .for_each(|chunk| chunk.push(piece(start..start + count)));
-            (start, self.room) = (start + count, self.room - count);
+            start += count;
+            self.room -= count;
         }
     }
 }

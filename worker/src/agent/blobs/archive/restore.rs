@@ -253,7 +253,8 @@ impl Read for Reader<'_> {
             .len()
             .min((start + chunk.bytes - self.position) as usize);
         file.read_exact_at(&mut buffer[..count], self.position - start)?;
-        (self.open, self.position) = (Some((chunk, file)), self.position + count as u64);
+        self.open = Some((chunk, file));
+        self.position += count as u64;
         Ok(count)
     }
 }

@@ -102,7 +102,10 @@ fn a_job_stores_weights_first_and_leaves_what_does_not_fit() {
 
 #[test]
 fn only_a_beaten_trial_deletes_what_is_beyond_the_usual_limit() {
-    let beaten = |case: &mut Case| (case.facts.competes, case.facts.is_beaten) = (true, true);
+    let beaten = |case: &mut Case| {
+        case.facts.competes = true;
+        case.facts.is_beaten = true;
+    };
     check(
         |case| case.facts.competes = true,
         &FILES[..4],
@@ -129,15 +132,15 @@ fn the_file_of_a_checkpoint_goes_only_if_the_fleet_has_had_that_checkpoint() {
         "-saved/1 -saved/2 saved/3 ?shared unsaved",
     );
     let lost = |case: &mut Case| {
-        (
-            case.record.is_discarded,
-            case.facts.is_broken,
-            case.facts.is_cancelled,
-        ) = (true, true, true)
+        case.record.is_discarded = true;
+        case.facts.is_broken = true;
+        case.facts.is_cancelled = true;
     };
     check(lost, files, "-saved/1 -saved/2 saved/3 shared unsaved");
-    let cancelled =
-        |case: &mut Case| (case.record.is_discarded, case.facts.is_cancelled) = (true, true);
+    let cancelled = |case: &mut Case| {
+        case.record.is_discarded = true;
+        case.facts.is_cancelled = true;
+    };
     check(
         cancelled,
         files,
@@ -155,8 +158,10 @@ fn an_unsaved_checkpoint_of_a_failed_program_is_kept_whatever_its_size() {
 
 #[test]
 fn an_empty_keep_gives_up_no_checkpoint_of_a_lost_worker() {
-    let lost =
-        |case: &mut Case| (case.record.keep, case.record.is_cut_short) = (Some(vec![]), true);
+    let lost = |case: &mut Case| {
+        case.record.keep = Some(vec![]);
+        case.record.is_cut_short = true;
+    };
     check(
         lost,
         &[("log", 1), ("unsaved", 1), ("saved/3", 1)],

@@ -137,7 +137,8 @@ impl Tree {
                 range: in_pack(at)..in_pack(range.end),
                 piece: in_pack(piece.start)..in_pack(piece.end),
             });
-            (at, next) = (end, next + 1);
+            at = end;
+            next += 1;
         }
     }
 }

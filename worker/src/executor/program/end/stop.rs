@@ -135,7 +135,8 @@ impl Stop {
     }
 
     pub fn await_checkpoint(&mut self, value: Option<Value>, saves: &Saves) {
-        (self.awaited, self.saves_before) = (value, saves.count);
+        self.awaited = value;
+        self.saves_before = saves.count;
     }
 
     /// For a program without checkpoints, whose weights are only kept files. It writes them just before or just after a value, so SIGTERM
@@ -288,7 +289,8 @@ mod tests {
     fn a_program_is_not_killed_while_it_writes_unless_it_trains_on() {
         assert_eq!(signals(true, false, writes_until(600)), [0, 604]);
         let trains = |second, facts: &mut Facts| {
-            (facts.last_write, facts.epoch) = (Some(facts.now), second / 20);
+            facts.last_write = Some(facts.now);
+            facts.epoch = second / 20;
         };
         assert_eq!(signals(true, false, trains), [0, 60]);
     }

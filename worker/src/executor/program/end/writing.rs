@@ -57,7 +57,8 @@ impl Writing {
         self.has_compared |= self.looks.iter().any(is_clear);
         let has_changed = |(before, _): &(u64, Instant)| before.abs_diff(bytes) >= CHANGE_BYTES_MIN;
         if self.looks.iter().any(has_changed) {
-            (self.last_write, self.has_compared) = (Some(now), true);
+            self.last_write = Some(now);
+            self.has_compared = true;
             self.looks.clear();
         }
         self.looks.retain(|(_, time)| now - *time < CHANGE_TIME);

@@ -157,7 +157,9 @@ impl Bars {
         if !is_next || !is_epoch || self.outer.is_some() || self.others.contains(&bar.key()) {
             return None;
         }
-        (self.outer, self.has_inner, self.has_steps) = (Some(bar.key()), true, true);
+        self.outer = Some(bar.key());
+        self.has_inner = true;
+        self.has_steps = true;
         Some(shown.text.clone())
     }
 

@@ -146,7 +146,8 @@ impl Evaluations {
         let Some((_, reported)) = self.open.take() else {
             return;
         };
-        (self.cut_steps, self.count) = (self.steps.take(), 0);
+        self.cut_steps = self.steps.take();
+        self.count = 0;
         let last = self.held.take().map(|(evaluation, _)| evaluation);
         let reported = reported.filter(|step| Some(*step) > self.from_step);
         self.withdrawn = last.zip(reported).map(|(last, step)| Evaluation {

@@ -69,7 +69,8 @@ fn panic_line(output: &[String]) -> Option<usize> {
     let mut later_lines = 0;
     for (at, line) in output.iter().enumerate().rev().take(SEARCHED_LINES) {
         if line.contains("thread '") && line.contains(" panicked at ") && line.ends_with(':') {
-            (found, later_lines) = (Some(at + 1), 0);
+            found = Some(at + 1);
+            later_lines = 0;
         }
         // The lines of a backtrace are indented.
         later_lines += usize::from(!line.starts_with(' '));

@@ -151,7 +151,8 @@ impl MetricsFile {
             return found; // programs can delete the file
         };
         if file.metadata().is_ok_and(|m| m.len() < self.offset) {
-            (self.offset, self.lines) = (0, 0); // the program has started a new file
+            self.offset = 0;
+            self.lines = 0; // the program has started a new file
             self.partial.clear();
         }
         if file.seek(SeekFrom::Start(self.offset)).is_err() {
@@ -195,18 +196,18 @@ impl MetricsFile {
                 self.next_time = Some((next_time, matches!(line.note, Some(Note::Time(_)))));
                 return;
             }
-            (line.time, line.may_be_late, line.offset) = (
-                time.map(|time| time.0),
-                time.is_some_and(|time| time.1),
-                self.offset,
-            );
+            line.time = time.map(|time| time.0);
+            line.may_be_late = time.is_some_and(|time| time.1);
+            line.offset = self.offset;
         }
         if let (Ok(line), Some(Ok(last))) = (&mut parsed, found.last_mut())
             && last.continues_with(line)
         {
             if !last.names().any(|name| *name == self.objective) {
-                (last.time, last.may_be_late) = (line.time, line.may_be_late);
-                (last.logged, last.offset) = (line.logged, line.offset);
+                last.time = line.time;
+                last.may_be_late = line.may_be_late;
+                last.logged = line.logged;
+                last.offset = line.offset;
             }
             last.metrics.append(&mut line.metrics);
             last.not_finite.append(&mut line.not_finite);

@@ -64,7 +64,8 @@ impl Summary {
         if !has_moved && (is_new || is_extra) {
             self.unusual += 1;
         } else {
-            (self.unusual, self.usual_value) = (0, value);
+            self.unusual = 0;
+            self.usual_value = value;
         }
         // A summary that repeats the value of the last epoch does no harm.
         let found =

@@ -166,7 +166,8 @@ impl EventFile {
         let metadata = fs::metadata(path)?;
         let bytes = metadata.len();
         if bytes < self.offset {
-            (self.offset, self.began) = (0, None); // the program has started a new file
+            self.offset = 0;
+            self.began = None; // the program has started a new file
         }
         if bytes == self.offset || !metadata.is_file() {
             return Ok(());

@@ -134,9 +134,10 @@ impl Watcher {
         let goal = trial.spec.objective.goal;
         let earlier = restored.clone().unwrap_or_default();
         let mut timeline = Timeline::default();
-        (timeline.has_objective, timeline.started) =
-            (!trial.spec.objective.metric.is_empty(), now());
-        (timeline.loop_sites, timeline.usual_values) = (earlier.loop_sites, earlier.usual_values);
+        timeline.has_objective = !trial.spec.objective.metric.is_empty();
+        timeline.started = now();
+        timeline.loop_sites = earlier.loop_sites;
+        timeline.usual_values = earlier.usual_values;
         let mut folders = earlier.folders;
         let told = events.clone();
         // Fails only after the program's end.
@@ -373,7 +374,8 @@ impl Watch {
         {
             listing.remove(later);
         }
-        (self.listing, self.progress.told) = (listing, told);
+        self.listing = listing;
+        self.progress.told = told;
         let is_alive = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
         let has_no_failed_writer =
             self.writers.iter().all(is_alive) || self.others.has_first_ended_well();

@@ -201,7 +201,8 @@ impl Run<'_> {
                     && !self.position.has_step_zero
                     && watched.evaluated.is_none_or(|at| at.step > 0) =>
             {
-                (watched.saved_step, self.position.taken) = (Some(0), Some(0));
+                watched.saved_step = Some(0);
+                self.position.taken = Some(0);
                 let at = Position {
                     step: 0,
                     epoch: 0,

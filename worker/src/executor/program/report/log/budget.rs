@@ -67,8 +67,8 @@ impl<P: FnMut(&str)> Budget<P> {
     pub fn tick(&mut self, now: Instant, unfinished: impl FnOnce() -> String) {
         if now >= self.interval_start + NEWEST_INTERVAL {
             let earned = (now - self.interval_start).as_secs() as i64 * BYTES_PER_SECOND;
-            (self.bytes, self.interval_start) =
-                (BEGINNING_BYTES.min(self.bytes.max(0) + earned), now);
+            self.bytes = BEGINNING_BYTES.min(self.bytes.max(0) + earned);
+            self.interval_start = now;
             let mut left = self.bytes;
             let has_room = |line: &&String| {
                 let fits = left > 0;
@@ -140,7 +140,8 @@ impl<P: FnMut(&str)> Budget<P> {
     }
 
     fn log(&mut self, text: &str) {
-        (self.bytes, self.is_open) = (self.bytes - cost(text), !text.ends_with('\n'));
+        self.bytes = self.bytes - cost(text);
+        self.is_open = !text.ends_with('\n');
         (self.print)(text);
     }
 }

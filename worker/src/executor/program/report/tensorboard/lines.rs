@@ -125,7 +125,8 @@ impl Lines {
         step.is_of_keras |=
             scalar.tag.starts_with("epoch_") && folders.any(|name| scalar.folder.ends_with(name));
         if is_objective {
-            (step.has_objective, step.time) = (true, scalar.time);
+            step.has_objective = true;
+            step.time = scalar.time;
         }
         step.values.push((name, scalar.value));
     }

@@ -119,7 +119,8 @@ impl Progress {
     /// The copy has a file from the wrong process.
     pub fn discard_copy(&mut self) {
         if let Some(save) = &mut self.save {
-            (save.copy, save.intact) = (CopyState::Missing, None);
+            save.copy = CopyState::Missing;
+            save.intact = None;
         }
     }
 

@@ -129,10 +129,12 @@ impl Watch {
                 });
             }
             let timeline = &self.progress.timeline;
-            (origin.best, origin.delays) = (self.best.clone(), self.progress.delays());
-            (origin.loop_sites, origin.usual_values) =
-                (timeline.loop_sites.clone(), timeline.usual_values);
-            (origin.folders, origin.has_assumed) = (self.folders.clone(), self.rivals.has_assumed);
+            origin.best = self.best.clone();
+            origin.delays = self.progress.delays();
+            origin.loop_sites = timeline.loop_sites.clone();
+            origin.usual_values = timeline.usual_values;
+            origin.folders = self.folders.clone();
+            origin.has_assumed = self.rivals.has_assumed;
             if let Err(error) = origin.write(&folder.join(BESIDE)) {
                 self.log(&error);
                 continue;

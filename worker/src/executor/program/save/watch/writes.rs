@@ -279,7 +279,8 @@ impl Writes {
                 moment,
                 ..Save::default()
             });
-            (self.last_start, self.is_last_in_background) = (start, is_background);
+            self.last_start = start;
+            self.is_last_in_background = is_background;
         }
         let Some(save) = own
             .or(self.open.len().checked_sub(1))

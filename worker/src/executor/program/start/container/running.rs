@@ -185,7 +185,8 @@ impl Running {
             }
             left.is_empty()
         });
-        (self.orders, self.output) = (None, None);
+        self.orders = None;
+        self.output = None;
         let launcher = self.notes.launcher;
         self.remove_unless(|| launcher.is_none_or(|pid| !is_launcher(pid, &self.spool)));
         // If all processes of the container get SIGTERM, the program may end before the launcher has noted the signal.

@@ -13,7 +13,8 @@ type Kept = Option<Vec<(usize, u64)>>;
 fn play(story: &str, has_objective: bool, best: u64) -> (Vec<(u64, Pair)>, Kept) {
     let mut timeline = Timeline::default();
     let mut rivals = Rivals::new(Goal::Minimize);
-    (timeline.has_objective, timeline.read_until) = (has_objective, Duration::MAX);
+    timeline.has_objective = has_objective;
+    timeline.read_until = Duration::MAX;
     let mut time = Duration::ZERO;
     let mut weights = 0;
     let mut saves = Vec::<(u64, Moment)>::new();

@@ -22,8 +22,9 @@ impl Progress {
     pub fn with_delays(mut self, delays: Option<Delays>) -> Progress {
         if let Some(delays) = delays {
             self.further.add_delay(delays.further);
-            (self.validation, self.has_trained, self.knows_delays) =
-                (delays.validation, true, true);
+            self.validation = delays.validation;
+            self.has_trained = true;
+            self.knows_delays = true;
         }
         self
     }

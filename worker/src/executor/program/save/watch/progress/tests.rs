@@ -16,7 +16,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
     let timeline = || {
         let mut timeline = Timeline::default();
-        (timeline.has_objective, timeline.read_until) = (true, Duration::MAX);
+        timeline.has_objective = true;
+        timeline.read_until = Duration::MAX;
         timeline
     };
     let mut progress = Progress::new(Files::new(), None, timeline()).with_processes(2);
@@ -65,7 +66,8 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
             files.insert(name.into(), stamp);
         } else if let Some((name, ms)) = word.split_once('<') {
             let stamp = files.get_mut(Path::new(name)).unwrap();
-            (stamp.inode, stamp.age) = (step + 1, Duration::from_millis(ms.parse().unwrap()));
+            stamp.inode = step + 1;
+            stamp.age = Duration::from_millis(ms.parse().unwrap());
         } else if let Some(name) = word.strip_suffix('!') {
             files.get_mut(Path::new(name)).unwrap().bytes = 0;
         } else if ["value", "again", "late"].contains(&word) {
