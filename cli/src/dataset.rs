@@ -195,9 +195,10 @@ async fn hint_without_source(link: &Link, name: &str) -> Result<String, Error> {
     let add = |name: &str| format!("bonfire dataset add FILE --name {name}");
     Ok(match name.rsplit_once('.') {
         Some((origin, "quarantine" | "unreadable")) => {
-            match stored_source(link, origin).await?.is_some() {
-                true => format!("the rows come from {origin}: bonfire dataset update {origin}"),
-                false => format!("add the files of {origin} again: {}", add(origin)),
+            if stored_source(link, origin).await?.is_some() {
+                format!("the rows come from {origin}: bonfire dataset update {origin}")
+            } else {
+                format!("add the files of {origin} again: {}", add(origin))
             }
         }
         Some((_, "joined")) => "run the sweep with data.join again, to join the newest rows".into(),
@@ -271,9 +272,12 @@ async fn list(global: &Global, by: &crate::args::ByUser) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let mut rows: Vec<DatasetDocument> = documents::get(&link.fleet, documents::DATASETS).await?;
     rows.retain(|row| by.selects(row.owner.as_deref()));
-    print_result(&rows, || match rows.is_empty() {
-        true => "no datasets yet".to_owned(),
-        false => table::datasets(&rows),
+    print_result(&rows, || {
+        if rows.is_empty() {
+            "no datasets yet".to_owned()
+        } else {
+            table::datasets(&rows)
+        }
     })
 }
 

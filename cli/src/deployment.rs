@@ -207,16 +207,19 @@ async fn list(api: &Api) -> Outcome {
     let servers = |row: &DeploymentDocument| {
         format!("{} of {}", row.replicas.len(), row.deployment.spec.replicas)
     };
-    print_result(&rows, || match rows.is_empty() {
-        true => "no deployments yet; create one with: bonfire apply FILE".to_owned(),
-        false => table::of(
-            &rows,
-            &[
-                ("deployment", Left, &|row| row.deployment.name.clone()),
-                ("model", Left, &|row| row.deployment.spec.model.clone()),
-                ("servers", Left, &servers),
-            ],
-        ),
+    print_result(&rows, || {
+        if rows.is_empty() {
+            "no deployments yet; create one with: bonfire apply FILE".to_owned()
+        } else {
+            table::of(
+                &rows,
+                &[
+                    ("deployment", Left, &|row| row.deployment.name.clone()),
+                    ("model", Left, &|row| row.deployment.spec.model.clone()),
+                    ("servers", Left, &servers),
+                ],
+            )
+        }
     })
 }
 

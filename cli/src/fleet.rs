@@ -70,9 +70,12 @@ async fn status(global: &Global, all: bool) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let document: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
     let listed = listed(&document);
-    let workers = || match listed.is_empty() {
-        true => format!("no workers\n{}", pools(&document.pools)),
-        false => table::workers(&listed) + &pools(&document.pools),
+    let workers = || {
+        if listed.is_empty() {
+            format!("no workers\n{}", pools(&document.pools))
+        } else {
+            table::workers(&listed) + &pools(&document.pools)
+        }
     };
     let nodes_and_workers = || {
         // The only coordinator runs in this process, and ends with it.
@@ -89,9 +92,10 @@ async fn status(global: &Global, all: bool) -> Outcome {
         );
         format!("{nodes}\n{}", workers())
     };
-    match all {
-        true => print_result(&document, nodes_and_workers)?,
-        false => print_result(&listed, workers)?,
+    if all {
+        print_result(&document, nodes_and_workers)?;
+    } else {
+        print_result(&listed, workers)?;
     };
     if !is_json() {
         document.notices.iter().for_each(|notice| note(notice));

@@ -64,9 +64,10 @@ fn is_quiet() -> bool {
 
 /// Prints the result of a command: with `-o json` the document, otherwise the text.
 pub fn print_result(document: &impl Serialize, text: impl FnOnce() -> String) -> Outcome {
-    match is_json() {
-        true => json::print(document),
-        false => print(&text()),
+    if is_json() {
+        json::print(document);
+    } else {
+        print(&text());
     }
     Ok(Exit::Done)
 }
@@ -150,9 +151,10 @@ pub fn warn_at(problems: &[Problem], text: &str) {
 
 /// Prints an error with its details and its hint. Programs get these in fields of their own.
 pub fn error(failure: &Error) {
-    let text = match is_json_lines() {
-        true => failure.text.trim_end().to_owned(),
-        false => failure.to_string(),
+    let text = if is_json_lines() {
+        failure.text.trim_end().to_owned()
+    } else {
+        failure.to_string()
     };
     send(&failure.into(), &text, Passwords::Hide);
 }

@@ -38,9 +38,10 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
         "{} {description} is served at http://{address}",
         args.model
     ));
-    let example = match listening.takes_images {
-        true => "--data-binary @IMAGE.jpg",
-        false => r#"-d '{"rows": [{...}]}'"#,
+    let example = if listening.takes_images {
+        "--data-binary @IMAGE.jpg"
+    } else {
+        r#"-d '{"rows": [{...}]}'"#
     };
     note(&format!("try: curl http://{address}/v1/predict {example}"));
     if let Some(token) = &listening.new_token {
@@ -51,9 +52,10 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
     }
     let end = async {
         signals.next().await;
-        match signals.is_sigterm() {
-            true => Ending::Drain,
-            false => Ending::Now,
+        if signals.is_sigterm() {
+            Ending::Drain
+        } else {
+            Ending::Now
         }
     };
     listening.serve(end).await.map(|()| Exit::Done)

@@ -119,10 +119,14 @@ async fn list(global: &Global, args: &ListSweeps) -> Outcome {
     let mut rows = documents::sweeps(&link.fleet).await?;
     let is_empty = rows.is_empty();
     filter_and_sort(&mut rows, args);
-    print_result(&rows, || match rows.is_empty() {
-        _ if is_empty => "no sweeps yet".to_owned(),
-        true => "no sweep matches".to_owned(),
-        false => table::sweeps(&rows),
+    print_result(&rows, || {
+        if is_empty {
+            "no sweeps yet".to_owned()
+        } else if rows.is_empty() {
+            "no sweep matches".to_owned()
+        } else {
+            table::sweeps(&rows)
+        }
     })
 }
 
@@ -234,9 +238,10 @@ fn best(document: &SweepDocument) -> String {
         return format!("{trials} on the Pareto front");
     }
     let value = text::number(best.value);
-    let parameters = match best.parameters.is_empty() {
-        true => String::new(),
-        false => format!(" ({})", text::parameters(&best.parameters)),
+    let parameters = if best.parameters.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", text::parameters(&best.parameters))
     };
     format!("{value} by {}{parameters}", best.trial)
 }
@@ -260,19 +265,19 @@ async fn top(global: &Global, args: &Top) -> Outcome {
         );
         return Err(Error::invalid(message).hint("remove --pareto"));
     }
-    let number = args.number.unwrap_or(match args.pareto {
-        true => usize::MAX,
-        false => BEST_MAX,
-    });
+    let number = args
+        .number
+        .unwrap_or(if args.pareto { usize::MAX } else { BEST_MAX });
     let is_wanted = |trial: &&TrialRow| !args.pareto || trial.pareto == Some(true);
     let ranked = rank(&document).into_iter().filter(is_wanted);
     let ranked: Vec<&TrialRow> = ranked.take(number).collect();
-    print_result(&ranked, || match args.pareto {
-        true => {
+    print_result(&ranked, || {
+        if args.pareto {
             let front = table::leaderboard(&ranked, &table::metrics(&document));
             format!("{}\n{front}", summary(&document))
+        } else {
+            leaderboard(&document, number)
         }
-        false => leaderboard(&document, number),
     })
 }
 
@@ -284,15 +289,14 @@ async fn watch(global: &Global, selector: &str) -> Outcome {
     Foreground::with(global, IfMissing::Fail, local, async |front| {
         let row = documents::find_sweep(&front.link.fleet, selector).await?;
         let resume = format!("bonfire sweep resume {}{}", row.sweep, front.link.flags());
-        let ending = match row.external && row.state == "running" && front.is_local() {
-            true => Ending {
+        let ending = if row.external && row.state == "running" && front.is_local() {
+            Ending {
                 why: EndReason::Idle,
                 document: documents::sweep(&front.link.fleet, &row.sweep).await?,
-            },
-            false => {
-                let interrupt = Interrupt::Detach;
-                front.follow(&row.sweep, row.limit, interrupt).await?
             }
+        } else {
+            let interrupt = Interrupt::Detach;
+            front.follow(&row.sweep, row.limit, interrupt).await?
         };
         if ending.why != EndReason::Idle {
             return Ok(run::report(front, &ending, &resume).await);
@@ -328,9 +332,10 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
             Some(deployment) => format!("bonfire deployment delete {deployment}"),
             None => format!("bonfire sweep cancel {sweep}"),
         };
-        match deletes && matches!(row.state.as_str(), "running" | "paused") {
-            true => failure.hint(format!("{command}{}", link.flags())),
-            false => failure,
+        if deletes && matches!(row.state.as_str(), "running" | "paused") {
+            failure.hint(format!("{command}{}", link.flags()))
+        } else {
+            failure
         }
     })?;
     losses
@@ -349,18 +354,22 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
         // the document shows that the sweep has not ended.
         let _ = tokio::time::timeout(CANCELLED_MAX, wait_for_end(&link, &name)).await;
     }
-    let document = match is_local || is_json() {
-        true => documents::sweep(&link.fleet, &name).await.map(Some),
-        false => Ok(None),
+    let document = if is_local || is_json() {
+        documents::sweep(&link.fleet, &name).await.map(Some)
+    } else {
+        Ok(None)
     };
     // The sweep has changed. Without JSON, the document is only needed for a warning, so an error is ignored.
     let document = match document {
         Err(failure) if is_json() => return Err(failure),
         document => document.unwrap_or_default(),
     };
-    print_result(&document, || match cancels {
-        true => format!("{name} is cancelled"),
-        false => format!("{name} is paused; running trials are told to save and end"),
+    print_result(&document, || {
+        if cancels {
+            format!("{name} is cancelled")
+        } else {
+            format!("{name} is paused; running trials are told to save and end")
+        }
     })?;
     if let Some(deployment) = deployment {
         note(&format!(
@@ -417,9 +426,10 @@ async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
         if runs_elsewhere || row.external {
             let fleet = &front.link.fleet;
             let name = documents::control(fleet, &row.sweep, SweepAction::Resume).await?;
-            match is_json() {
-                true => json::print(&documents::sweep(fleet, &name).await?),
-                false => print(&format!("{name} is resumed")),
+            if is_json() {
+                json::print(&documents::sweep(fleet, &name).await?);
+            } else {
+                print(&format!("{name} is resumed"));
             }
             return Ok(Exit::Done);
         }

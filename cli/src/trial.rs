@@ -57,9 +57,12 @@ pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
 async fn list(global: &Global, selector: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::sweep(&link.fleet, selector).await?;
-    print_result(&document.trials, || match document.trials.is_empty() {
-        true => "no trials yet".to_owned(),
-        false => table::trials(&document.trials, &table::metrics(&document)),
+    print_result(&document.trials, || {
+        if document.trials.is_empty() {
+            "no trials yet".to_owned()
+        } else {
+            table::trials(&document.trials, &table::metrics(&document))
+        }
     })
 }
 
@@ -82,19 +85,20 @@ async fn metrics(global: &Global, args: &Metrics) -> Outcome {
     };
     let mut is_first = true;
     while let Some(batch) = points.next().await? {
-        let text = match is_json() {
-            true => list.next(&batch),
-            false => table.next(batch.into_iter().map(row)),
+        let text = if is_json() {
+            list.next(&batch)
+        } else {
+            table.next(batch.into_iter().map(row))
         };
         if !write(&[&text]) {
             return Ok(Exit::Done);
         }
         is_first = false;
     }
-    match is_json() {
-        true => list.finish(),
-        false if is_first => print(&table.next([])),
-        false => {}
+    if is_json() {
+        list.finish();
+    } else if is_first {
+        print(&table.next([]));
     }
     Ok(Exit::Done)
 }
@@ -240,15 +244,14 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
     }
     if parent.checkpoints.is_empty() {
         let text = format!("{} has no checkpoint to fork from", parent.row.trial);
-        let hint = match spec.is_external() {
-            _ if parent.row.checkpoints_dropped => &format!("they were {DROPPED}")[..],
-            true => {
-                "bonfire has no checkpoints of external trials; add its parameters to search.start of a new sweep instead"
-            }
-            false if spec.program.is_some() => {
-                "have the command save its state (bonfire.save), or submit a new sweep"
-            }
-            false => "set checkpoint.every in the spec, or submit a new sweep",
+        let hint = if parent.row.checkpoints_dropped {
+            &format!("they were {DROPPED}")[..]
+        } else if spec.is_external() {
+            "bonfire has no checkpoints of external trials; add its parameters to search.start of a new sweep instead"
+        } else if spec.program.is_some() {
+            "have the command save its state (bonfire.save), or submit a new sweep"
+        } else {
+            "set checkpoint.every in the spec, or submit a new sweep"
         };
         return Err(Error::not_found(text).hint(hint));
     }
@@ -293,9 +296,10 @@ async fn find_sweep(front: &mut Foreground, document: &TrialDocument) -> Result<
 /// Starts local workers if the trials need them. This may pause other sweeps, so call it only after the coordinator has accepted the
 /// request.
 async fn start_workers(front: &mut Foreground, sweep: &SweepRow) -> Result<(), Error> {
-    match sweep.external {
-        true => Ok(()),
-        false => front.start_workers(Some(&sweep.sweep)).await,
+    if sweep.external {
+        Ok(())
+    } else {
+        front.start_workers(Some(&sweep.sweep)).await
     }
 }
 

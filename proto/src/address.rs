@@ -12,9 +12,10 @@ pub fn of_coordinator(address: &str) -> String {
         return format!("[{address}]:{PORT}");
     }
     let is_host = !address.is_empty() && !address.contains('/');
-    match is_host && (address.ends_with(']') || !address.contains(':')) {
-        true => format!("{address}:{PORT}"),
-        false => address,
+    if is_host && (address.ends_with(']') || !address.contains(':')) {
+        format!("{address}:{PORT}")
+    } else {
+        address
     }
 }
 

@@ -227,8 +227,8 @@ impl HttpClient {
         }
         let mut retries = Retries::default();
         loop {
-            let result = match self.has_store() {
-                true => match self.upload_pieces(digest, content.clone()).await? {
+            let result = if self.has_store() {
+                match self.upload_pieces(digest, content.clone()).await? {
                     Uploaded::Complete => Ok(()),
                     Uploaded::Missing => {
                         let blob = digest.short();
@@ -240,8 +240,9 @@ impl HttpClient {
                     Uploaded::NeedsDetour(obstacle) => {
                         self.upload_by_detour(digest, &content, obstacle).await
                     }
-                },
-                false => match self.head(digest).await {
+                }
+            } else {
+                match self.head(digest).await {
                     Ok(Stored::Complete(_)) => Ok(()),
                     Ok(Stored::Partial(_)) if self.has_store() => continue,
                     Ok(Stored::Partial(offset)) => {
@@ -249,7 +250,7 @@ impl HttpClient {
                             .await
                     }
                     Err(error) => Err(error),
-                },
+                }
             };
             match result {
                 Ok(()) => return Ok(()),

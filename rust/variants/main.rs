@@ -89,9 +89,10 @@ fn loader(
     if !is_on("sorted") {
         builder = builder.shuffle(1).num_workers(3);
     }
-    Ok(match is_on("files") {
-        true => builder.build(FileDataset::open("images", split, decode)?),
-        false => builder.build(images),
+    Ok(if is_on("files") {
+        builder.build(FileDataset::open("images", split, decode)?)
+    } else {
+        builder.build(images)
     })
 }
 

@@ -253,9 +253,10 @@ impl WorkerConfig {
         };
         let data_dir = flags.data_dir.or(raw.data_dir.map(|dir| base.join(dir)));
         let data_dir = data_dir.ok_or_else(|| invalid("data_dir", "is missing"))?;
-        let coordinators = match flags.coordinators.is_empty() {
-            true => raw.coordinators,
-            false => flags.coordinators,
+        let coordinators = if flags.coordinators.is_empty() {
+            raw.coordinators
+        } else {
+            flags.coordinators
         };
         if coordinators.is_empty() {
             return Err(invalid("coordinators", "must have at least one address"));

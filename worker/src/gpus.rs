@@ -70,9 +70,10 @@ pub struct Gpu {
 impl Gpu {
     /// Number of consecutive slots for this GPU.
     pub fn slots(&self) -> usize {
-        match is_mig_slice(&self.device) || self.device.starts_with("gpu:") {
-            true => 1,
-            false => SLOTS_PER_GPU,
+        if is_mig_slice(&self.device) || self.device.starts_with("gpu:") {
+            1
+        } else {
+            SLOTS_PER_GPU
         }
     }
 
@@ -246,20 +247,22 @@ pub fn variables(devices: &[&str], all: &[Gpu]) -> Vec<(String, String)> {
     let gpu = |device: &&str| all.iter().find(|gpu| gpu.device == *device);
     let ids: Vec<&str> = devices.iter().filter_map(gpu).map(|g| &*g.id).collect();
     let numbers: Vec<String> = (0..ids.len()).map(|number| number.to_string()).collect();
-    let variables = match all.iter().any(|gpu| gpu.device.starts_with("rocm:")) {
+    let variables = if !all.iter().any(|gpu| gpu.device.starts_with("rocm:")) {
+        // The order matters for GPUs without a UUID. By default, CUDA gives number 0 to the fastest one.
+        vec![
+            (CUDA_VISIBLE, ids.join(",")),
+            ("CUDA_DEVICE_ORDER", "PCI_BUS_ID".to_owned()),
+        ]
+    } else if ids.is_empty() {
         // HIP does not accept an empty list. -1 hides all devices.
-        true if ids.is_empty() => vec![(HIP_VISIBLE, "-1".to_owned())],
+        vec![(HIP_VISIBLE, "-1".to_owned())]
+    } else {
         // HIP reads the other two as well, so the worker's values must not reach it.
-        true => vec![
+        vec![
             (ROCR_VISIBLE, ids.join(",")),
             (HIP_VISIBLE, numbers.join(",")),
             (CUDA_VISIBLE, numbers.join(",")),
-        ],
-        // The order matters for GPUs without a UUID. By default, CUDA gives number 0 to the fastest one.
-        false => vec![
-            (CUDA_VISIBLE, ids.join(",")),
-            ("CUDA_DEVICE_ORDER", "PCI_BUS_ID".to_owned()),
-        ],
+        ]
     };
     let owned = |(name, value): (&str, String)| (name.to_owned(), value);
     variables.into_iter().map(owned).collect()

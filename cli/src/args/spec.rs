@@ -24,9 +24,10 @@ impl SpecArgs {
 
     /// The path for messages, and for resolving the paths in the spec. Standard input counts as a file in the current folder.
     pub fn path(&self) -> &Path {
-        match self.is_stdin() {
-            true => Path::new("<stdin>"),
-            false => &self.spec,
+        if self.is_stdin() {
+            Path::new("<stdin>")
+        } else {
+            &self.spec
         }
     }
 
@@ -36,9 +37,10 @@ impl SpecArgs {
     /// # Errors
     /// The file cannot be read.
     pub fn read(&self) -> io::Result<Vec<u8>> {
-        let source: Box<dyn Read> = match self.is_stdin() {
-            true => Box::new(io::stdin()),
-            false => Box::new(File::open(&self.spec)?),
+        let source: Box<dyn Read> = if self.is_stdin() {
+            Box::new(io::stdin())
+        } else {
+            Box::new(File::open(&self.spec)?)
         };
         let mut text = Vec::new();
         source

@@ -71,8 +71,9 @@ fn parse_account(text: &str) -> Result<String, String> {
 
 fn parse_lifetime(text: &str) -> Result<Duration, String> {
     let lifetime = parse_duration(text)?;
-    match (1..=LIFETIME_DAYS_MAX * 86_400).contains(&lifetime.as_secs()) {
-        true => Ok(lifetime),
-        false => Err(format!("expected 1s to {LIFETIME_DAYS_MAX}d")),
+    if (1..=LIFETIME_DAYS_MAX * 86_400).contains(&lifetime.as_secs()) {
+        Ok(lifetime)
+    } else {
+        Err(format!("expected 1s to {LIFETIME_DAYS_MAX}d"))
     }
 }

@@ -145,9 +145,10 @@ async fn start(
 
 /// Where to listen: at the last port if that is free, else at any.
 fn address(data: &Path, pools: &[PoolConfig]) -> SocketAddr {
-    let ip = match pools.iter().all(PoolConfig::is_on_this_machine) {
-        true => Ipv4Addr::LOCALHOST,
-        false => Ipv4Addr::UNSPECIFIED,
+    let ip = if pools.iter().all(PoolConfig::is_on_this_machine) {
+        Ipv4Addr::LOCALHOST
+    } else {
+        Ipv4Addr::UNSPECIFIED
     };
     let last = std::fs::read_to_string(data.join(PORT)).ok();
     let last = last.and_then(|text| text.trim().parse::<u16>().ok());

@@ -45,9 +45,10 @@ impl Signals {
             let failed = |e: io::Error| Error::failed(format!("cannot watch signals: {e}"));
             let interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
             let terminate = signal(SignalKind::terminate()).map_err(failed)?;
-            let hangup = match ignores_hangup() {
-                true => None,
-                false => Some(signal(SignalKind::hangup()).map_err(failed)?),
+            let hangup = if ignores_hangup() {
+                None
+            } else {
+                Some(signal(SignalKind::hangup()).map_err(failed)?)
             };
             tokio::spawn(receive(interrupt, terminate, hangup));
         }

@@ -35,9 +35,10 @@ impl Link {
         let Some(store) = given.or(stored.as_deref()).filter(|_| !is_missing) else {
             return Link::open(global, if_missing).await;
         };
-        let started = match is_listening(&data).await {
-            true => None,
-            false => LocalCoordinator::for_command(&data, Some(store), false).await?,
+        let started = if is_listening(&data).await {
+            None
+        } else {
+            LocalCoordinator::for_command(&data, Some(store), false).await?
         };
         match started {
             Some(coordinator) => {

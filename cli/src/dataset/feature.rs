@@ -59,9 +59,12 @@ pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
             for name in all.keys() {
                 documents[name]["out_of_date"] = json!(outdated.contains_key(name));
             }
-            let state = |stored: &StoredView| match outdated.contains_key(&stored.view.name) {
-                true => "out of date".to_owned(),
-                false => "up to date".to_owned(),
+            let state = |stored: &StoredView| {
+                if outdated.contains_key(&stored.view.name) {
+                    "out of date".to_owned()
+                } else {
+                    "up to date".to_owned()
+                }
             };
             let from =
                 |stored: &StoredView| stored.from.keys().cloned().collect::<Vec<_>>().join(", ");
@@ -162,9 +165,10 @@ fn describe(stored: &StoredView, sweeps: &[String]) -> String {
         format!("{dataset}@{version}: {}", columns.join(", "))
     });
     let reads: Vec<String> = reads.collect();
-    let sweeps = match sweeps.is_empty() {
-        true => "nothing yet".to_owned(),
-        false => sweeps.join(", "),
+    let sweeps = if sweeps.is_empty() {
+        "nothing yet".to_owned()
+    } else {
+        sweeps.join(", ")
     };
     let view = &stored.view;
     table::facts(&[

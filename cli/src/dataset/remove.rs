@@ -52,9 +52,10 @@ async fn delete(link: &Link, noun: &str, selector: &str) -> Result<DeletedDatase
 
 fn print_deleted(selector: &str, deleted: &DeletedDataset) -> Outcome {
     let versions = deleted.versions.len();
-    print_result(deleted, || match selector.contains('@') {
-        true => format!("{selector} is deleted"),
-        false => {
+    print_result(deleted, || {
+        if selector.contains('@') {
+            format!("{selector} is deleted")
+        } else {
             let versions = text::count(versions as u64, "version");
             format!("{selector} is deleted, with {versions}")
         }

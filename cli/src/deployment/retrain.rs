@@ -190,12 +190,13 @@ fn describe_comparison(retraining: &Retraining) -> Option<String> {
         let why = retraining.not_compared.as_ref()?;
         return Some(format!("the models are not compared on labels: {why}"));
     };
-    let margin = match comparison.is_better() || comparison.is_worse() || comparison.margin == 0.0 {
-        true => String::new(),
-        false => format!(
+    let margin = if comparison.is_better() || comparison.is_worse() || comparison.margin == 0.0 {
+        String::new()
+    } else {
+        format!(
             "; chance can explain a difference of {}",
             text::number(comparison.margin)
-        ),
+        )
     };
     Some(format!(
         "{} on the newest {}: {} for the new model, {} for version {}{margin}",

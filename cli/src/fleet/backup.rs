@@ -103,11 +103,12 @@ pub(super) fn print_with_gaps(mut document: Value, line: String, gaps: &Gaps) ->
         fields.extend(more);
     }
     let printed = print_result(&document, || line);
-    match gaps.lacks.is_empty() {
-        true => printed,
-        false => Err(Error::failed(format!(
+    if gaps.lacks.is_empty() {
+        printed
+    } else {
+        Err(Error::failed(format!(
             "it lacks\n  {}",
             gaps.lacks.join("\n  ")
-        ))),
+        )))
     }
 }

@@ -32,9 +32,10 @@ fn describe(queue: &QueueDocument) -> String {
             text::count(all.into(), "GPU")
         ),
     }];
-    parts.push(match queue.running.is_empty() {
-        true => "nothing runs\n".to_owned(),
-        false => table::of(
+    parts.push(if queue.running.is_empty() {
+        "nothing runs\n".to_owned()
+    } else {
+        table::of(
             &queue.running,
             &[
                 ("running", Left, &|one| one.trial.clone()),
@@ -45,7 +46,7 @@ fn describe(queue: &QueueDocument) -> String {
                 ("worker", Left, &|one| one.worker.clone()),
                 ("devices", Left, &|one| one.devices.join(" ")),
             ],
-        ),
+        )
     });
     if !queue.waiting.is_empty() {
         let table = table::of(
@@ -95,9 +96,10 @@ fn reasons(waiting: &[WaitingEntry]) -> String {
             0 => format!("{} waits", first.sweep),
             more => format!("{} and the next {more} wait", first.sweep),
         };
-        let kept = match first.kept.is_empty() {
-            true => String::new(),
-            false => format!("; kept for it: {}", first.kept.join(", ")),
+        let kept = if first.kept.is_empty() {
+            String::new()
+        } else {
+            format!("; kept for it: {}", first.kept.join(", "))
         };
         text::visible(&format!("{who}: {}{kept}", first.reason)) + "\n"
     };

@@ -40,10 +40,14 @@ pub async fn set_aside(
         let unsaved = target.unsaved(&found)?;
         let lines: Vec<String> = unsaved.iter().map(describe_loss).collect();
         let result = json!({ "worker": found.worker, "unsaved": unsaved });
-        return print_result(&result, || match lines.is_empty() {
-            true if silent.is_some() => "it is not known which trials lose work".to_owned(),
-            true => format!("no trial on {} loses work", target.name(&found.worker)),
-            false => lines.join("\n"),
+        return print_result(&result, || {
+            if !lines.is_empty() {
+                lines.join("\n")
+            } else if silent.is_some() {
+                "it is not known which trials lose work".to_owned()
+            } else {
+                format!("no trial on {} loses work", target.name(&found.worker))
+            }
         });
     }
     let reason = args.reason.clone().unwrap_or_default();
@@ -89,9 +93,10 @@ pub async fn resume(global: &Global, target: Target<'_>) -> Outcome {
     for (line, _) in &holds {
         warn(&text::visible(line));
     }
-    let state = match holds.iter().any(|(_, is_whole)| *is_whole) {
-        true => "is resumed, but still gets no trials",
-        false => "runs trials again",
+    let state = if holds.iter().any(|(_, is_whole)| *is_whole) {
+        "is resumed, but still gets no trials"
+    } else {
+        "runs trials again"
     };
     print_result(&json!({ "worker": name }), || {
         format!("{} {state}", target.name(&name))

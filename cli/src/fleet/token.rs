@@ -79,19 +79,22 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
                 document
             };
             let documents: Vec<Value> = tokens.iter().map(document).collect();
-            print_result(&documents, || match tokens.is_empty() {
-                true => "no tokens but the fleet's own".to_owned(),
-                false => table::of(
-                    &tokens,
-                    &[
-                        ("token", Left, &|token| token.name.clone()),
-                        ("role", Left, &role),
-                        ("created", Left, &|token| {
-                            table::short_time(&time_text(token.created))
-                        }),
-                        ("expires", Left, &expiry),
-                    ],
-                ),
+            print_result(&documents, || {
+                if tokens.is_empty() {
+                    "no tokens but the fleet's own".to_owned()
+                } else {
+                    table::of(
+                        &tokens,
+                        &[
+                            ("token", Left, &|token| token.name.clone()),
+                            ("role", Left, &role),
+                            ("created", Left, &|token| {
+                                table::short_time(&time_text(token.created))
+                            }),
+                            ("expires", Left, &expiry),
+                        ],
+                    )
+                }
             })
         }
         TokenCommand::Revoke { name } => {

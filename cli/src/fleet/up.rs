@@ -274,13 +274,14 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
             global.data_dir().join("workers"),
         ),
     };
-    config.coordinators = match addresses.is_empty() {
-        true => config
+    config.coordinators = if addresses.is_empty() {
+        config
             .coordinators
             .iter()
             .map(|at| of_coordinator(at))
-            .collect(),
-        false => addresses,
+            .collect()
+    } else {
+        addresses
     };
     match args.slots {
         None => {}

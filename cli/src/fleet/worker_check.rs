@@ -34,12 +34,12 @@ pub async fn check(gpus: &Gpus, with_speed: bool) -> Outcome {
 
 fn describe(report: &CheckReport) -> String {
     let gpus: String = report.gpus.iter().map(describe_gpu).collect();
-    let result = match report.passed {
-        true => "all checks passed",
-        false if report.gpus.is_empty() => {
-            "no GPU was found; check the driver with nvidia-smi, rocm-smi or vulkaninfo"
-        }
-        false => "some checks failed",
+    let result = if report.passed {
+        "all checks passed"
+    } else if report.gpus.is_empty() {
+        "no GPU was found; check the driver with nvidia-smi, rocm-smi or vulkaninfo"
+    } else {
+        "some checks failed"
     };
     format!(
         "bonfire {}, {}\n{gpus}\n{result}\n",

@@ -121,12 +121,13 @@ impl Folder {
             _ => path.to_owned(),
         };
         let is_experiment = |folder: &PathBuf| folder.join(METADATA).exists();
-        match path.is_dir() && folders(&path)?.iter().any(is_experiment) {
-            true => Ok(Folder(path)),
-            false => Err(Error::not_found(format!(
+        if path.is_dir() && folders(&path)?.iter().any(is_experiment) {
+            Ok(Folder(path))
+        } else {
+            Err(Error::not_found(format!(
                 "{} has no experiments of MLflow",
                 path.display()
-            ))),
+            )))
         }
     }
 

@@ -60,9 +60,10 @@ impl Server {
             request = request.header(header::AUTHORIZATION, authorization);
         }
         let response = request.body(body).send().await.map_err(|error| {
-            let what = match error.is_builder() {
-                true => "is not an address",
-                false => "does not answer",
+            let what = if error.is_builder() {
+                "is not an address"
+            } else {
+                "does not answer"
             };
             Error::from(Problem::of(&error, &url)).context(format!("{} {what}", self.shown))
         })?;
@@ -171,9 +172,10 @@ impl Server {
             let found = self.call(Method::GET, &path, Value::Null).await?;
             for entry in found["files"].as_array().into_iter().flatten() {
                 let path = entry["path"].as_str().unwrap_or_default().to_owned();
-                match entry["is_dir"] == true {
-                    true => folders.push(path),
-                    false => files.push(path),
+                if entry["is_dir"] == true {
+                    folders.push(path);
+                } else {
+                    files.push(path);
                 }
             }
         }

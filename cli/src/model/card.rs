@@ -29,9 +29,10 @@ pub async fn write(global: &Global, model: &str, file: &Path) -> Outcome {
     let is_page = file
         .extension()
         .is_some_and(|extension| extension == "html" || extension == "htm");
-    let text = match is_page {
-        true => card.page(),
-        false => card.markdown(),
+    let text = if is_page {
+        card.page()
+    } else {
+        card.markdown()
     };
     std::fs::write(file, text).map_err(cannot_write(file))?;
     print(&format!("{} is written", file.display()));
@@ -123,9 +124,12 @@ impl Card {
             .map_or_else(String::new, |version| format!(", version {version}"));
         let model = &description.spec["model"];
         let is_pretrained = description.model_kind() == Some("pretrained");
-        let of_network = |value: &Value, otherwise: &str| match is_pretrained {
-            true => value.as_str().unwrap_or(otherwise).into(),
-            false => Value::Null,
+        let of_network = |value: &Value, otherwise: &str| {
+            if is_pretrained {
+                value.as_str().unwrap_or(otherwise).into()
+            } else {
+                Value::Null
+            }
         };
         let positive = description
             .output

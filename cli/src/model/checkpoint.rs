@@ -44,10 +44,14 @@ async fn list(global: &Global, of: &str) -> Outcome {
         is_dropped |= trial.row.checkpoints_dropped;
         checkpoints.extend(trial.checkpoints);
     }
-    print_result(&checkpoints, || match checkpoints.is_empty() {
-        true if is_dropped => format!("no checkpoints: they were {DROPPED}"),
-        true => "no checkpoints".to_owned(),
-        false => table::checkpoints(&checkpoints),
+    print_result(&checkpoints, || {
+        if !checkpoints.is_empty() {
+            table::checkpoints(&checkpoints)
+        } else if is_dropped {
+            format!("no checkpoints: they were {DROPPED}")
+        } else {
+            "no checkpoints".to_owned()
+        }
     })
 }
 

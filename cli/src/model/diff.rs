@@ -27,9 +27,12 @@ pub async fn diff(global: &Global, a: &str, b: &str) -> Outcome {
     let equal = rows.iter().all(|row| row.equal);
     let document = json!({ "a": a, "b": b, "equal": equal, "tensors": rows });
     print_result(&document, || {
-        let difference = |row: &Row| match row.equal {
-            true => "equal".to_owned(),
-            false => text::optional(row.difference),
+        let difference = |row: &Row| {
+            if row.equal {
+                "equal".to_owned()
+            } else {
+                text::optional(row.difference)
+            }
         };
         let table = table::of(
             &rows,

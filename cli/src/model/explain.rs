@@ -209,9 +209,10 @@ fn measure(
 fn describe(explanation: &Explanation, source: &str, all: usize) -> String {
     let metric = explanation.metric;
     let rows = explanation.rows;
-    let of_all = match all > rows {
-        true => format!(" of the {all}"),
-        false => String::new(),
+    let of_all = if all > rows {
+        format!(" of the {all}")
+    } else {
+        String::new()
     };
     let table = table::of(
         &explanation.columns,

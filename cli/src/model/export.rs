@@ -120,9 +120,10 @@ async fn export_checkpoint(
     if let Some(part) = checkpoint_data::files_part(&manifest) {
         let trial = &document.trial;
         let file = &args.file;
-        match args.all {
-            true => checkpoint_data::export_all(link, trial, &manifest, file).await?,
-            false => checkpoint_data::export(link, trial, part, file).await?,
+        if args.all {
+            checkpoint_data::export_all(link, trial, &manifest, file).await?;
+        } else {
+            checkpoint_data::export(link, trial, part, file).await?;
         }
         return Ok((document.checkpoint, None));
     }

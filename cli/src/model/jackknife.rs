@@ -33,9 +33,12 @@ impl PredictedRows {
     /// - `counter`: makes an empty one; `None` for a regression.
     pub fn without_each_part(&self, counter: Option<impl Fn() -> ClassCounter>) -> Vec<Metrics> {
         let without = |part: usize| {
-            let kept = |(row, weight): (usize, &f32)| match row % Comparison::PARTS == part {
-                true => 0.0,
-                false => *weight,
+            let kept = |(row, weight): (usize, &f32)| {
+                if row % Comparison::PARTS == part {
+                    0.0
+                } else {
+                    *weight
+                }
             };
             let weights: Vec<f32> = self.weights.iter().enumerate().map(kept).collect();
             let Some(mut counter) = counter.as_ref().map(|new| new()) else {

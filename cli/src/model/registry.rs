@@ -107,12 +107,11 @@ pub async fn store_files(
     let digest = Digest::of(&[description.as_bytes(), &trained.weights].concat());
     let folder = format!("{REGISTERED}/{}/{}", run_id(name), digest.short());
     let mut files = vec![(DESCRIPTION, Bytes::from(description))];
-    match trained.is_program() {
-        true => {
-            files.push((SAVED, trained.weights.clone()));
-            files.push((FILES, trained.files.clone().unwrap_or_default()));
-        }
-        false => files.push((WEIGHTS, trained.weights.clone())),
+    if trained.is_program() {
+        files.push((SAVED, trained.weights.clone()));
+        files.push((FILES, trained.files.clone().unwrap_or_default()));
+    } else {
+        files.push((WEIGHTS, trained.weights.clone()));
     }
     if let Some(provenance) = provenance(client, trained).await {
         files.push((PROVENANCE, json!(provenance).to_string().into()));
@@ -189,17 +188,20 @@ pub async fn list(global: &Global) -> Outcome {
     let newest = |model: &RegisteredModel| {
         newest_version(model).map_or_else(String::new, |newest| newest.version.clone())
     };
-    print_result(models, || match models.is_empty() {
-        true => "no models yet; register one with: bonfire model register TRIAL NAME".to_owned(),
-        false => table::of(
-            models,
-            &[
-                ("model", Left, &|model| model.name.clone()),
-                ("newest", Right, &newest),
-                ("aliases", Left, &aliases),
-                ("changed", Left, &|model| time(model.last_updated_timestamp)),
-            ],
-        ),
+    print_result(models, || {
+        if models.is_empty() {
+            "no models yet; register one with: bonfire model register TRIAL NAME".to_owned()
+        } else {
+            table::of(
+                models,
+                &[
+                    ("model", Left, &|model| model.name.clone()),
+                    ("newest", Right, &newest),
+                    ("aliases", Left, &aliases),
+                    ("changed", Left, &|model| time(model.last_updated_timestamp)),
+                ],
+            )
+        }
     })
 }
 

@@ -98,9 +98,10 @@ pub fn page(
 }
 
 fn pictures(Mistakes(mistakes): &Mistakes) -> String {
-    let about = match mistakes.is_empty() {
-        true => "There are none.",
-        false => "The worst one comes first. The pictures show what the model sees.",
+    let about = if mistakes.is_empty() {
+        "There are none."
+    } else {
+        "The worst one comes first. The pictures show what the model sees."
     };
     let mut out = format!("<h2>The worst mistakes</h2>\n<p>{about}</p>\n");
     for mistake in mistakes {

@@ -61,10 +61,9 @@ fn verdict(confirmation: &ConfirmationDocument) -> String {
         [first, ..] if first.mean.is_some() => format!("The winner is {}.", first.trial),
         _ => return "No repeat has a value, so the best trial is that of the search.".to_owned(),
     };
-    match candidates.iter().all(is_constant) {
-        true => format!(
-            "{verdict} All seeds gave the same values: check that the training uses the seed."
-        ),
-        false => verdict,
+    if candidates.iter().all(is_constant) {
+        format!("{verdict} All seeds gave the same values: check that the training uses the seed.")
+    } else {
+        verdict
     }
 }

@@ -16,21 +16,23 @@ struct ResultLine<'a, T> {
 
 /// Prints one document.
 pub fn print(document: &impl Serialize) {
-    match is_json_lines() {
-        true => _ = write(&[&part(document)]),
+    if is_json_lines() {
+        _ = write(&[&part(document)]);
+    } else {
         // Cannot fail, because our documents only have string keys.
-        false => super::print(&serde_json::to_string_pretty(document).unwrap_or_default()),
+        super::print(&serde_json::to_string_pretty(document).unwrap_or_default());
     }
 }
 
 /// One of several documents of a command, on a line of its own, with the line break.
 pub fn part(document: &impl Serialize) -> String {
-    let text = match is_json_lines() {
-        true => line(&ResultLine {
+    let text = if is_json_lines() {
+        line(&ResultLine {
             document: Some(document),
             text: None,
-        }),
-        false => line(document),
+        })
+    } else {
+        line(document)
     };
     text + "\n"
 }

@@ -14,18 +14,17 @@ pub fn start(default: &str) {
     let filter = EnvFilter::try_from_env("BONFIRE_LOG").unwrap_or_else(|_| EnvFilter::new(default));
     let log = tracing_subscriber::fmt().with_env_filter(filter);
     // Fails only if logging was already started.
-    let _ = match is_json_lines() {
-        true => log
-            .with_writer(Messages)
+    let _ = if is_json_lines() {
+        log.with_writer(Messages)
             .with_ansi(false)
             .without_time()
             .with_level(false)
             .with_target(false)
-            .try_init(),
-        false => log
-            .with_writer(io::stderr)
+            .try_init()
+    } else {
+        log.with_writer(io::stderr)
             .with_ansi(io::stderr().is_terminal())
-            .try_init(),
+            .try_init()
     };
 }
 

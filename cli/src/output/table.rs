@@ -61,10 +61,11 @@ impl<'a> LongTable<'a> {
         let visible = |row: Vec<String>| row.iter().map(|cell| text::visible(cell)).collect();
         let mut rows: Vec<Vec<String>> = rows.into_iter().map(visible).collect();
         let has_header = !self.widths.is_empty();
-        let first = match has_header {
-            false => self.header.iter().map(|h| (*h).to_owned()).collect(),
+        let first = if has_header {
             // This row is not shown and only keeps the column widths.
-            true => self.widths.iter().map(|width| "-".repeat(*width)).collect(),
+            self.widths.iter().map(|width| "-".repeat(*width)).collect()
+        } else {
+            self.header.iter().map(|h| (*h).to_owned()).collect()
         };
         rows.insert(0, first);
         self.widths = fit_widths(&rows);
@@ -366,9 +367,10 @@ fn gpu_loads(worker: &WorkerDocument) -> String {
         None => "?".to_owned(),
     };
     let loads: Vec<String> = gpus(worker).iter().map(load).collect();
-    match worker.gpus.is_empty() {
-        true => loads.len().to_string(),
-        false => format!("{} ({})", loads.len(), loads.join(" ")),
+    if worker.gpus.is_empty() {
+        loads.len().to_string()
+    } else {
+        format!("{} ({})", loads.len(), loads.join(" "))
     }
 }
 

@@ -17,9 +17,12 @@ pub type SystemUsage = BTreeMap<String, Usage>;
 
 /// A table with a row for each metric.
 pub fn rows(usage: &SystemUsage) -> String {
-    let show = |key: &str, value: f64| match key.ends_with("_bytes") {
-        true => text::bytes(value as u64),
-        false => text::number(value),
+    let show = |key: &str, value: f64| {
+        if key.ends_with("_bytes") {
+            text::bytes(value as u64)
+        } else {
+            text::number(value)
+        }
     };
     let rows: Vec<(&String, &Usage)> = usage.iter().collect();
     table::of(

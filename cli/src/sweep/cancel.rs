@@ -33,8 +33,11 @@ pub async fn of_user(global: &Global, user: &str, save: bool) -> Outcome {
         }
     }
     let lines = names.iter().map(|name| format!("{name} is cancelled\n"));
-    print_result(&json!({ "cancelled": names }), || match names.is_empty() {
-        true => format!("all sweeps of {user} have ended"),
-        false => lines.clone().collect(),
+    print_result(&json!({ "cancelled": names }), || {
+        if names.is_empty() {
+            format!("all sweeps of {user} have ended")
+        } else {
+            lines.clone().collect()
+        }
     })
 }

@@ -76,9 +76,12 @@ pub async fn send_with(link: &Link, name: &str, change: Change) -> Result<Change
 
 /// Coordinators before version 0.3.0 take the edit and the action one after the other.
 async fn send_separately(link: &Link, name: &str, change: Change) -> Result<Changed, Error> {
-    let edit = async || match change.settings.is_empty() {
-        true => Ok(Vec::new()),
-        false => Ok::<_, Error>(send(link, name, &change.settings).await?.changes),
+    let edit = async || {
+        if change.settings.is_empty() {
+            Ok(Vec::new())
+        } else {
+            Ok::<_, Error>(send(link, name, &change.settings).await?.changes)
+        }
     };
     let half_done = |mut failure: Error, done: &str| {
         failure.text = format!("{}; the request {done}", failure.text);
@@ -94,9 +97,12 @@ async fn send_separately(link: &Link, name: &str, change: Change) -> Result<Chan
         Action::Trial(control) => (edit().await?, link.fleet.control_trial(control).await),
         Action::Fork(fork) => (edit().await?, link.fleet.fork(fork).await),
     };
-    let name = done.map_err(|error| match changes.is_empty() {
-        true => error.into(),
-        false => half_done(error.into(), &format!("has changed {}", changes.join("; "))),
+    let name = done.map_err(|error| {
+        if changes.is_empty() {
+            error.into()
+        } else {
+            half_done(error.into(), &format!("has changed {}", changes.join("; ")))
+        }
     })?;
     Ok(Changed {
         name,

@@ -27,12 +27,16 @@ pub async fn run(global: &Global, args: &ImportanceArgs) -> Outcome {
     }
     let parameters = result.importances.parameters;
     let pairs = result.importances.pairs;
-    match args.pairs {
-        false => print_result(&parameters, || parameters_table(&parameters)),
-        true => print_result(&pairs, || match pairs.is_empty() {
-            true => "no interactions between parameters found".to_owned(),
-            false => pairs_table(&pairs),
-        }),
+    if args.pairs {
+        print_result(&pairs, || {
+            if pairs.is_empty() {
+                "no interactions between parameters found".to_owned()
+            } else {
+                pairs_table(&pairs)
+            }
+        })
+    } else {
+        print_result(&parameters, || parameters_table(&parameters))
     }
 }
 

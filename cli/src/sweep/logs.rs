@@ -76,9 +76,10 @@ async fn follow(mut link: Link, selector: &str, newest: Option<usize>) -> Outcom
             }
             Err(failure) => return Err(failure),
         };
-        let text: String = match is_json() {
-            true => lines.iter().map(json::part).collect(),
-            false => format_lines(&lines),
+        let text: String = if is_json() {
+            lines.iter().map(json::part).collect()
+        } else {
+            format_lines(&lines)
         };
         if !write(&[&text]) {
             return Ok(Exit::Done);

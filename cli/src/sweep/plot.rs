@@ -49,10 +49,12 @@ impl Chart {
             .fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), number| {
                 (low.min(number), high.max(number))
             });
-        match low < high {
-            true => (low, high),
-            false if low.is_finite() => (low - 0.5, low + 0.5),
-            false => (0.0, 1.0),
+        if low < high {
+            (low, high)
+        } else if low.is_finite() {
+            (low - 0.5, low + 0.5)
+        } else {
+            (0.0, 1.0)
         }
     }
 
@@ -123,9 +125,10 @@ pub async fn sweep(global: &Global, args: &PlotSweep) -> Outcome {
         let places = if by_step { curve.steps } else { curve.epochs };
         let values = curve.values.iter().map(|value| value.unwrap_or(f64::NAN));
         let line = Line {
-            name: match rank < NAMED_MAX {
-                true => format!("trial {}", curve.number),
-                false => String::new(),
+            name: if rank < NAMED_MAX {
+                format!("trial {}", curve.number)
+            } else {
+                String::new()
             },
             points: places.into_iter().zip(values).collect(),
         };

@@ -79,9 +79,10 @@ fn describe(plan: &Preview, cost: Option<Cost>, slots: u16) -> String {
     if let Some(cost) = cost {
         let (least, most) = cost.weights;
         if most > 0 {
-            let weights = match least == most {
-                true => least.to_string(),
-                false => format!("{least} to {most}"),
+            let weights = if least == most {
+                least.to_string()
+            } else {
+                format!("{least} to {most}")
             };
             facts.push(("parameters of the model", weights));
             facts.push(("training samples", format!("{:.0}", cost.samples)));

@@ -91,11 +91,12 @@ fn spec_of(trial: &TrialDocument) -> Result<Spec, Error> {
         return Err(unsupported());
     }
     let spec = documents::trial_spec(&trial.spec, name)?;
-    match spec.has_validation() {
-        true => Ok(spec),
-        false => Err(Error::invalid(format!(
+    if spec.has_validation() {
+        Ok(spec)
+    } else {
+        Err(Error::invalid(format!(
             "{name} was already trained on all rows"
-        ))),
+        )))
     }
 }
 

@@ -168,9 +168,10 @@ fn only_spec(mut found: Vec<SpecFile>, sweep: &str, name: &str) -> Result<SpecFi
         .iter()
         .map(|file| file.path.display().to_string())
         .collect();
-    let text = match paths.is_empty() {
-        true => format!("there is no valid spec with the name {name} in or below this folder"),
-        false => format!("several specs have the name {name}: {}", paths.join(", ")),
+    let text = if paths.is_empty() {
+        format!("there is no valid spec with the name {name} in or below this folder")
+    } else {
+        format!("several specs have the name {name}: {}", paths.join(", "))
     };
     Err(Error::invalid(text).hint(format!("name the spec: bonfire sweep retry {sweep} SPEC")))
 }

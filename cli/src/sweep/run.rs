@@ -47,9 +47,10 @@ async fn run_file(global: &Global, args: &Run, mut file: SpecFile) -> Outcome {
     if !args.resume {
         file.check_data()?; // when resuming, the rows were already uploaded
     }
-    let if_missing = match args.resume {
-        true => IfMissing::Fail,
-        false => IfMissing::Create,
+    let if_missing = if args.resume {
+        IfMissing::Fail
+    } else {
+        IfMissing::Create
     };
     Foreground::with_pools(
         global,
@@ -63,9 +64,10 @@ async fn run_file(global: &Global, args: &Run, mut file: SpecFile) -> Outcome {
                 let name = submit_to_workers(front, &file).await?;
                 return super::console::follow(front, &name, console).await;
             }
-            let ending = match args.resume {
-                true => resume::resume(front, &file).await?,
-                false => start(front, &file).await?,
+            let ending = if args.resume {
+                resume::resume(front, &file).await?
+            } else {
+                start(front, &file).await?
             };
             let resume = resume_command(args, front, &ending.document);
             let exit = report(front, &ending, &resume).await;
@@ -116,9 +118,10 @@ pub async fn submit_file(global: &Global, file: &SpecFile, local: LocalArgs) -> 
         print(&name);
         if front.needs_workers().await? {
             let flags = front.link.flags();
-            hint(&match file.spec.is_external() {
-                true => ask_hint(&name, flags),
-                false => format!("no workers are running yet; start some with: bonfire sweep resume {name}{flags}, or bonfire up{flags}"),
+            hint(&if file.spec.is_external() {
+                ask_hint(&name, flags)
+            } else {
+                format!("no workers are running yet; start some with: bonfire sweep resume {name}{flags}, or bonfire up{flags}")
             });
         }
         Ok(Exit::Done)
@@ -161,9 +164,10 @@ async fn start(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Error>
 
 /// External trials run in other processes, which cannot be paused.
 fn on_interrupt(external: bool) -> Interrupt {
-    match external {
-        true => Interrupt::Detach,
-        false => Interrupt::Pause,
+    if external {
+        Interrupt::Detach
+    } else {
+        Interrupt::Pause
     }
 }
 
@@ -183,9 +187,10 @@ pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<En
         let why = EndReason::Ended;
         return Ok(Ending { why, document });
     }
-    match row.external {
-        true => front.share_external_trials(&row.sweep),
-        false => front.start_workers(Some(&row.sweep)).await?,
+    if row.external {
+        front.share_external_trials(&row.sweep);
+    } else {
+        front.start_workers(Some(&row.sweep)).await?;
     }
     documents::control(&front.link.fleet, &row.sweep, SweepAction::Resume).await?;
     let sweep = &row.sweep;
@@ -240,10 +245,11 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         .filter(|_| is_paused)
         .unwrap_or(resume);
     let is_detached = ending.why == EndReason::Detached;
-    let follow_again = match front.is_local() {
-        true => resume.to_owned(),
+    let follow_again = if front.is_local() {
+        resume.to_owned()
+    } else {
         // On a running fleet, `sweep resume` does not wait.
-        false => format!("bonfire sweep watch {name}{flags}"),
+        format!("bonfire sweep watch {name}{flags}")
     };
     if is_json() {
         json::print(document);
@@ -286,9 +292,10 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     let mut commands = Vec::new();
     if document.state == "failed" && has_remaining_trials(front, document).await {
         let again = format!("bonfire sweep resume {name}{flags}");
-        let what = match has_files(&front.link, name).await {
-            true => "run the remaining trials with the same files",
-            false => "run the remaining trials",
+        let what = if has_files(&front.link, name).await {
+            "run the remaining trials with the same files"
+        } else {
+            "run the remaining trials"
         };
         commands.push((what, again));
     }
@@ -297,15 +304,16 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         && has_files(&front.link, name).await
     {
         // A retry can neither change the objective, nor read the values from before a trial's checkpoint.
-        commands.push(match document.has_missed_objective() {
-            true => (
+        commands.push(if document.has_missed_objective() {
+            (
                 "start anew with corrected files",
                 format!("bonfire run SPEC{flags}"),
-            ),
-            false => (
+            )
+        } else {
+            (
                 "retry with corrected files",
                 format!("bonfire sweep retry {name}{flags}"),
-            ),
+            )
         });
     }
     if is_paused {
@@ -395,12 +403,13 @@ async fn export_suffix(front: &Foreground, trial: &str) -> Option<String> {
     let trial = documents::trial(&front.link.fleet, trial).await.ok()?;
     let mut checkpoints = trial.checkpoints.iter();
     let saved = checkpoints.rfind(|c| c.manifest.is_some() && c.value.is_some())?;
-    Some(match trial.outline().is_program {
-        true => format!(
+    Some(if trial.outline().is_program {
+        format!(
             "-best{}",
             ending_of(&front.link, saved).await.unwrap_or_default()
-        ),
-        false => ".safetensors".to_owned(),
+        )
+    } else {
+        ".safetensors".to_owned()
     })
 }
 

@@ -82,9 +82,12 @@ fn digest_of(file: &Path) -> Result<BlobRef, Error> {
 async fn list(global: &Global, selector: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let artifacts = documents::trial(&link.fleet, selector).await?.artifacts;
-    print_result(&artifacts, || match artifacts.is_empty() {
-        true => "no artifacts".to_owned(),
-        false => rows(&artifacts),
+    print_result(&artifacts, || {
+        if artifacts.is_empty() {
+            "no artifacts".to_owned()
+        } else {
+            rows(&artifacts)
+        }
     })
 }
 

@@ -30,9 +30,12 @@ pub async fn run(global: &Global, trial: &str) -> Outcome {
         return Err(Error::not_found(text));
     }
     print_result(&epochs, || {
-        let verdict = |epoch: &Epoch| match epoch.complete {
-            true => "each once".to_owned(),
-            false => "NOT each once".to_owned(),
+        let verdict = |epoch: &Epoch| {
+            if epoch.complete {
+                "each once".to_owned()
+            } else {
+                "NOT each once".to_owned()
+            }
         };
         table::of(
             &epochs,

@@ -95,9 +95,10 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
         let violation = text::optional(row.violation);
         facts.push((
             "meets search.require",
-            match feasible {
-                true => "yes".to_owned(),
-                false => format!("no, violated by {violation}"),
+            if feasible {
+                "yes".to_owned()
+            } else {
+                format!("no, violated by {violation}")
             },
         ));
     }

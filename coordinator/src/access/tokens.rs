@@ -131,9 +131,10 @@ fn lock(data: &Path) -> Result<fs::File, StartError> {
 }
 
 fn check_is_fleet(data: &Path) -> Result<(), TokensError> {
-    match data.join(TOKEN).exists() {
-        true => Ok(()),
-        false => Err(TokensError::NoFleet(data.to_owned())),
+    if data.join(TOKEN).exists() {
+        Ok(())
+    } else {
+        Err(TokensError::NoFleet(data.to_owned()))
     }
 }
 

@@ -50,18 +50,19 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
         trial: id,
         attempt: own,
     };
-    let command = match metrics.is_empty() {
-        true => Command::Tell {
+    let command = if metrics.is_empty() {
+        Command::Tell {
             id: attempt_id,
             report,
             at,
-        },
-        false => Command::TellMeasured {
+        }
+    } else {
+        Command::TellMeasured {
             id: attempt_id,
             report,
             metrics,
             at,
-        },
+        }
     };
     let effects = match context.app.propose(command).await {
         // That refusal has the number in the state, which the client does not know.

@@ -172,14 +172,14 @@ async fn check(
             return Err(caller.forbid(None, "this request for a trial"));
         };
         let tokens = rules.tokens.clone();
-        let party =
-            app.read_local(
-                move |view| match grants::may_return(view.cluster, worker, id) {
-                    // Clients repeat the request then, whereas a refusal would end the program.
-                    true => Err(AppError::Busy),
-                    false => Ok(grants::party(view.cluster, &tokens, worker, id)),
-                },
-            );
+        let party = app.read_local(move |view| {
+            if grants::may_return(view.cluster, worker, id) {
+                // Clients repeat the request then, whereas a refusal would end the program.
+                Err(AppError::Busy)
+            } else {
+                Ok(grants::party(view.cluster, &tokens, worker, id))
+            }
+        });
         let ended = || AuthError::Forbidden("this attempt of the trial has ended".to_owned());
         (caller.party, caller.submitter) = party.await??.ok_or_else(ended)?;
     }
@@ -235,9 +235,10 @@ impl AuthError {
             ),
         };
         let json = ErrorBody::mlflow(code, self.to_string());
-        match is_mlflow {
-            true => (status, axum::Json(json)).into_response(),
-            false => (status, text).into_response(),
+        if is_mlflow {
+            (status, axum::Json(json)).into_response()
+        } else {
+            (status, text).into_response()
         }
     }
 
@@ -298,9 +299,10 @@ impl HttpBody for RevocableBody {
 /// - `what`: what it does, for the error.
 pub(crate) fn require(group: Group, what: &str) -> Result<(), AuthError> {
     let caller = current().ok_or(AuthError::InvalidToken)?;
-    match caller.party.may(group) {
-        true => Ok(()),
-        false => Err(caller.forbid(Some(group), what)),
+    if caller.party.may(group) {
+        Ok(())
+    } else {
+        Err(caller.forbid(Some(group), what))
     }
 }
 

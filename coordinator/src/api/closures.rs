@@ -119,9 +119,10 @@ fn find_gpu(target: &Target, text: &str) -> Result<String, CommandError> {
     let gpus: Vec<&str> = gpus.filter(|device| *device != CPU).collect();
     let found = gpus.iter().find(|gpu| select::names_gpu(text, gpu));
     found.map(|gpu| (*gpu).to_owned()).ok_or_else(|| {
-        let known = match gpus.is_empty() {
-            true => "none is known".to_owned(),
-            false => format!("it has {}", gpus.join(", ")),
+        let known = if gpus.is_empty() {
+            "none is known".to_owned()
+        } else {
+            format!("it has {}", gpus.join(", "))
         };
         CommandError::InvalidRequest(format!("{} has no GPU {text}: {known}", target.name))
     })

@@ -53,9 +53,10 @@ pub(crate) enum CommandError {
 
 impl CommandError {
     pub(crate) fn refused(refusal: Refusal, is_edit: bool) -> CommandError {
-        match is_edit && refusal != Refusal::NoSuchSweep {
-            true => CommandError::EditRefused(refusal),
-            false => AppError::Refused(refusal).into(),
+        if is_edit && refusal != Refusal::NoSuchSweep {
+            CommandError::EditRefused(refusal)
+        } else {
+            AppError::Refused(refusal).into()
         }
     }
 }
@@ -236,11 +237,12 @@ pub(crate) async fn add_dataset(
             let versions = view.cluster.library().datasets().get(&name);
             versions.and_then(|versions| versions.last()) == Some(&version)
         });
-        return match is_newest.await? {
-            true => Ok((version, false)),
-            false => Err(CommandError::Forbidden(format!(
+        return if is_newest.await? {
+            Ok((version, false))
+        } else {
+            Err(CommandError::Forbidden(format!(
                 "{refusal}: choose another name"
-            ))),
+            )))
         };
     }
     let _check = context.blobs.checks.begin().await;

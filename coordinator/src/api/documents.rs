@@ -207,9 +207,10 @@ fn create_from_state(
             let sweep = cluster.sweep(id).ok_or_else(|| deleted(&name))?;
             let url = hidden_address(&sweep.spec.tracking.notify.url);
             let text = view::without_shell(with_notify_address(&sweep.spec_text, &url));
-            Ok(match submitter.is_some_and(|who| !who.is(sweep.owner())) {
-                true => view::without_env(&text).into(),
-                false => text.into(),
+            Ok(if submitter.is_some_and(|who| !who.is(sweep.owner())) {
+                view::without_env(&text).into()
+            } else {
+                text.into()
             })
         }
         Request::SweepNext { name, count } => {

@@ -51,9 +51,12 @@ pub(crate) async fn restore(
 ) -> Result<(), UnknownAddress> {
     for shown in addresses(deployment) {
         let address = find(context, &shown).await?;
-        replace(deployment, |old| match old == shown {
-            true => address.clone(),
-            false => old.to_owned(),
+        replace(deployment, |old| {
+            if old == shown {
+                address.clone()
+            } else {
+                old.to_owned()
+            }
         });
     }
     Ok(())

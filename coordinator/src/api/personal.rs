@@ -103,11 +103,12 @@ pub(crate) async fn check_steps(
     }
     check_owner(context, id, "edit, fork or retry it").await?;
     check_files_are_free(context, program, Some(id)).await?;
-    match program.console && !matches!(steps, [Step::Edit(_)]) {
-        true => Err(CommandError::InvalidRequest(
+    if program.console && !matches!(steps, [Step::Edit(_)]) {
+        Err(CommandError::InvalidRequest(
             "an interactive job is never repeated: start a new one".to_owned(),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

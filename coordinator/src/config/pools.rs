@@ -89,9 +89,10 @@ pub(crate) fn check_pools(raw: Vec<RawPool>, base: &Path) -> Result<Vec<PoolConf
     let mut pools: Vec<PoolConfig> = Vec::new();
     for raw in raw {
         let pool = raw.name.clone();
-        let checked = match pools.iter().any(|other| other.settings.name == pool) {
-            true => Err("another pool has the same name".to_owned()),
-            false => raw.check(base),
+        let checked = if pools.iter().any(|other| other.settings.name == pool) {
+            Err("another pool has the same name".to_owned())
+        } else {
+            raw.check(base)
         };
         pools.push(checked.map_err(|problem| ConfigError::Pool { pool, problem })?);
     }

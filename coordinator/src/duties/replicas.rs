@@ -83,9 +83,10 @@ impl Replicas {
         replicas.retain(|_, (_, at)| *at + SILENCE_MS_MAX > now);
         let before = replicas.get(&replica.address);
         replica.is_steady = before.is_some_and(|(before, _)| before.attempt == replica.attempt);
-        match replica.leaves {
-            true => drop(replicas.remove(&replica.address)),
-            false => drop(replicas.insert(replica.address.clone(), (replica, now))),
+        if replica.leaves {
+            drop(replicas.remove(&replica.address));
+        } else {
+            drop(replicas.insert(replica.address.clone(), (replica, now)));
         }
     }
 

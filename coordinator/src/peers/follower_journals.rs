@@ -72,9 +72,10 @@ impl FollowerJournals {
             state.open = None;
             std::fs::create_dir_all(dir).map_err(|e| StoreError::io("create", dir, e))?;
             let exists = journals(dir)?.contains(&number);
-            let journal = match exists && !replaces_all {
-                true => Journal::open(dir, number)?.0,
-                false => Journal::create(dir, number)?,
+            let journal = if exists && !replaces_all {
+                Journal::open(dir, number)?.0
+            } else {
+                Journal::create(dir, number)?
             };
             for other in journals(dir)? {
                 let is_sealed = cluster.library().segments().contains_key(&other);

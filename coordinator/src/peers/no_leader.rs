@@ -72,9 +72,10 @@ pub(super) async fn newer_generation(
 fn awaited(nodes: &Coordinators, running: &BTreeSet<u64>) -> String {
     let missing = nodes.others().filter(|(id, _)| !running.contains(*id));
     let missing: Vec<&str> = missing.map(|(_, address)| address.as_str()).collect();
-    match missing.len() * 2 >= nodes.addresses.len() {
-        true => missing.join(", "),
-        false => String::new(),
+    if missing.len() * 2 >= nodes.addresses.len() {
+        missing.join(", ")
+    } else {
+        String::new()
     }
 }
 
@@ -102,36 +103,37 @@ fn why_no_leader(
         let cause = format!(
             "the others know this coordinator as {own}, and another --join list does not rename it"
         );
-        return match others_running * 2 > nodes.addresses.len() {
-            true => format!(
+        return if others_running * 2 > nodes.addresses.len() {
+            format!(
                 "{cause}: make it reachable at {own} again, or start it with a new data directory, this --join list and the fleet's token"
-            ),
-            false => {
-                let all: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
-                let all = all.join(", ");
-                format!(
-                    "{cause}: keep its data directory, and make all coordinators reachable at {all} again"
-                )
-            }
+            )
+        } else {
+            let all: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
+            let all = all.join(", ");
+            format!(
+                "{cause}: keep its data directory, and make all coordinators reachable at {all} again"
+            )
         };
     }
     let missing = awaited(nodes, running);
     if missing.is_empty() {
-        return match checks >= ELECTION_CHECKS_MAX {
-            true => format!(
+        return if checks >= ELECTION_CHECKS_MAX {
+            format!(
                 "enough coordinators run, but this one finds no leader; check that the others can reach it at {own}"
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         };
     }
     let waiting = format!(
         "waiting for the coordinators {missing}, because more than half of the group must run"
     );
-    match others_running == 0 && !is_renamed {
-        true => format!(
+    if others_running == 0 && !is_renamed {
+        format!(
             "{waiting}; only if they are lost for good, as after a restore from a backup, start this one with --anew"
-        ),
-        false => waiting,
+        )
+    } else {
+        waiting
     }
 }
 

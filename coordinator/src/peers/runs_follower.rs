@@ -41,9 +41,10 @@ pub(super) async fn apply_entries(
     token: Token,
 ) {
     // Copies the database again if a restart has interrupted that.
-    let mut next = match is_incomplete(&runs) {
-        true => Some(RunsEntry::Skipped),
-        false => entries.recv().await,
+    let mut next = if is_incomplete(&runs) {
+        Some(RunsEntry::Skipped)
+    } else {
+        entries.recv().await
     };
     while let Some(entry) = next {
         match entry {

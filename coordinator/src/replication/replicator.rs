@@ -219,9 +219,10 @@ impl Replicator {
     ) -> Vec<(Digest, usize)> {
         let mut unavailable = Vec::new();
         // A coordinator that hangs would delay each blob.
-        let mut away = match missing.is_empty() {
-            true => BTreeSet::new(),
-            false => self.unreachable_peers().await,
+        let mut away = if missing.is_empty() {
+            BTreeSet::new()
+        } else {
+            self.unreachable_peers().await
         };
         for (digest, path) in missing {
             // Not the name of a partial upload, because the blob may be uploaded at the same time.

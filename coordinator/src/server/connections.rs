@@ -116,11 +116,10 @@ impl Acceptor {
 fn decide_limit(connections_max: usize, files_max: usize, files_each: usize) -> (usize, String) {
     let by_files = (files_max - RESERVED_FILES_MAX.min(files_max / 4)) / files_each;
     let allowed = connections_max.min(by_files);
-    let remedy = match connections_max <= by_files {
-        true => "raise limits.connections_max in its configuration".to_owned(),
-        false => format!(
-            "raise its limit of {files_max} open files (ulimit -n, or LimitNOFILE of systemd)"
-        ),
+    let remedy = if connections_max <= by_files {
+        "raise limits.connections_max in its configuration".to_owned()
+    } else {
+        format!("raise its limit of {files_max} open files (ulimit -n, or LimitNOFILE of systemd)")
     };
     let reason = format!(
         "{TOO_MANY_CONNECTIONS} ({allowed}): {remedy} and restart it, or stop some workers"

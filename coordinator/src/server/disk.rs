@@ -33,9 +33,10 @@ impl Disk {
     pub(crate) fn open(config: &CoordinatorConfig) -> Result<Disk, StartError> {
         check_restore_finished(&config.data)?;
         let data = DataDir::open(&config.data)?;
-        let encryption = match config.encrypts() {
-            true => Some(Encryption::open(data.path(), config)?),
-            false => None,
+        let encryption = if config.encrypts() {
+            Some(Encryption::open(data.path(), config)?)
+        } else {
+            None
         };
         let authority = encryption.as_ref().map(|e| e.authority.clone());
         // Other commands need the fingerprint in the file to reach a coordinator that encrypts.

@@ -420,13 +420,12 @@ async fn log_segments(
             }
             None => true,
         };
-        let result = match is_copied {
-            true => {
-                let seal = Command::SealSegment { journal, blob };
-                let proposed = context.app.propose(seal).await;
-                proposed.map(|_| blob).map_err(|e| e.to_string())
-            }
-            false => Err("too few of the coordinators respond".to_owned()),
+        let result = if is_copied {
+            let seal = Command::SealSegment { journal, blob };
+            let proposed = context.app.propose(seal).await;
+            proposed.map(|_| blob).map_err(|e| e.to_string())
+        } else {
+            Err("too few of the coordinators respond".to_owned())
         };
         if context
             .tracker

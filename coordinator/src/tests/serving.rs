@@ -81,9 +81,10 @@ async fn names_of_models_may_contain_spaces() {
     let path = "/v1/deployments/d";
     assert_eq!(send(&coordinator, Method::PUT, path, deployment).await, 200);
     let about_model = |Path(name): Path<String>| async move {
-        match name == "my model" {
-            true => StatusCode::OK,
-            false => StatusCode::NOT_FOUND,
+        if name == "my model" {
+            StatusCode::OK
+        } else {
+            StatusCode::NOT_FOUND
         }
     };
     let router = Router::new().route("/v2/models/{name}", get(about_model));

@@ -137,9 +137,12 @@ impl Runs {
 
     /// Index of the last log entry in the file of the database. 0 if its changes never went through a log.
     pub(crate) async fn last_entry(&self) -> Result<u64, RunsError> {
-        self.read(|db| match db.table_exists(None, "stored")? {
-            true => Ok(last_stored(db)?),
-            false => Ok(0),
+        self.read(|db| {
+            if db.table_exists(None, "stored")? {
+                Ok(last_stored(db)?)
+            } else {
+                Ok(0)
+            }
         })
         .await
     }
@@ -321,9 +324,10 @@ impl Writer {
             {
                 writes.push((*write, index));
                 replies.push(reply);
-                job = match writes.len() < WRITES_MAX {
-                    true => queue.try_recv().ok(),
-                    false => None,
+                job = if writes.len() < WRITES_MAX {
+                    queue.try_recv().ok()
+                } else {
+                    None
                 };
             }
             self.write(&writes, replies);
@@ -377,9 +381,10 @@ impl Writer {
         }
         connection.execute_batch("BEGIN IMMEDIATE")?;
         let committed = (|| {
-            let mut last = match is_replicated {
-                true => last_stored(connection)?,
-                false => 0,
+            let mut last = if is_replicated {
+                last_stored(connection)?
+            } else {
+                0
             };
             let mut results = Vec::new();
             for (write, index) in writes {

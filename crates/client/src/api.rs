@@ -260,9 +260,12 @@ fn refusal(status: StatusCode, body: &[u8]) -> Error {
 
 /// Escapes a text for a query or a path: everything except letters, digits and `-_.@`.
 pub fn escape(text: &str) -> String {
-    let escaped = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let escaped = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     text.bytes().map(escaped).collect()
 }

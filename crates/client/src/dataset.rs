@@ -110,9 +110,12 @@ pub async fn not_from_files(client: &Client, name: &str) -> Result<Option<String
         return Ok(Some(format!("{name} is a dataset of unchanged files")));
     }
     let stored = stored_source(client, name).await?;
-    Ok(stored.map(|stored| match feature::is_view(&stored) {
-        true => format!("{name} is a feature view"),
-        false => format!("{name} is a dataset with its own source"),
+    Ok(stored.map(|stored| {
+        if feature::is_view(&stored) {
+            format!("{name} is a feature view")
+        } else {
+            format!("{name} is a dataset with its own source")
+        }
     }))
 }
 

@@ -331,9 +331,10 @@ pub async fn checkpoint(
 /// Why a sweep has no best trial.
 fn without_best(sweep: &SweepDocument) -> String {
     let is_infeasible = sweep.trials.iter().any(|t| t.feasible == Some(false));
-    let lacks = match is_infeasible {
-        true => "meets search.require",
-        false => "has a value",
+    let lacks = if is_infeasible {
+        "meets search.require"
+    } else {
+        "has a value"
     };
     let may_change = matches!(sweep.state.as_str(), "running" | "paused");
     let yet = if may_change { " yet" } else { "" };

@@ -206,9 +206,10 @@ impl From<WebError> for Error {
 
 impl From<bonfire_web::Problem> for Error {
     fn from(problem: bonfire_web::Problem) -> Error {
-        let failure = match problem.is_permanent {
-            true => Error::invalid(problem.text),
-            false => Error::unreachable(problem.text),
+        let failure = if problem.is_permanent {
+            Error::invalid(problem.text)
+        } else {
+            Error::unreachable(problem.text)
         };
         Error {
             hint: problem.hint,

@@ -37,13 +37,12 @@ pub fn describe_loss(one: &UnsavedDocument) -> String {
     let trial = &one.trial;
     let time = one.since.get(..19).unwrap_or_default();
     let time = time.replace('T', " ");
-    match one.has_checkpoint {
-        true => format!(
-            "{trial} loses its work since {time} UTC, unless it saves when it is told to stop"
-        ),
-        false => format!(
+    if one.has_checkpoint {
+        format!("{trial} loses its work since {time} UTC, unless it saves when it is told to stop")
+    } else {
+        format!(
             "{trial} has no checkpoint: unless it saves when it is told to stop, it loses all its work since {time} UTC"
-        ),
+        )
     }
 }
 
@@ -101,9 +100,12 @@ impl Target<'_> {
         names.sort_unstable();
         names.dedup();
         let name = select::worker_name(self.worker, names.into_iter());
-        let name = name.map_err(|error| match error.is_wrong_request() {
-            true => Error::invalid(error.to_string()),
-            false => Error::not_found(error.to_string()),
+        let name = name.map_err(|error| {
+            if error.is_wrong_request() {
+                Error::invalid(error.to_string())
+            } else {
+                Error::not_found(error.to_string())
+            }
         })?;
         let found = all.iter().find(|one| one.worker == name).cloned();
         found.ok_or_else(|| Error::not_found(format!("no worker is named {name}")))

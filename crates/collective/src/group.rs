@@ -354,9 +354,10 @@ impl Group {
 
     /// A group of one member never waits for data, so cancellation is checked here.
     fn check_cancelled(&self) -> Result<(), GroupError> {
-        match (self.is_cancelled)() {
-            true => Err(GroupError::Cancelled),
-            false => Ok(()),
+        if (self.is_cancelled)() {
+            Err(GroupError::Cancelled)
+        } else {
+            Ok(())
         }
     }
 

@@ -120,9 +120,10 @@ pub(crate) fn sum_slice(
     };
     let parts_in_total = usize::from(!own.nodes.is_empty());
     plan.run(total, |number, range, total, out| {
-        let part = match number < parts_in_total {
-            true => total,
-            false => parts[number - parts_in_total],
+        let part = if number < parts_in_total {
+            total
+        } else {
+            parts[number - parts_in_total]
         };
         out.extend_from_slice(&part[range]);
     });

@@ -11,9 +11,10 @@ use crate::number;
 
 /// The number of rows in the blocks of a dataset whose columns have these widths.
 pub(crate) fn block_rows(mut widths: impl Iterator<Item = u32>) -> usize {
-    match widths.any(|width| width == ENCODED) {
-        true => IMAGE_BLOCK_ROWS as usize,
-        false => BLOCK_ROWS as usize,
+    if widths.any(|width| width == ENCODED) {
+        IMAGE_BLOCK_ROWS as usize
+    } else {
+        BLOCK_ROWS as usize
     }
 }
 

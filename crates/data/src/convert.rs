@@ -258,9 +258,10 @@ fn advice(plan: &ColumnPlan) -> String {
 
 /// How to set the kind of a column, in a spec and on the command line. Both can be pasted, unless the name is absurdly long.
 fn set_type(name: &str, kind: &str) -> String {
-    let name = match name.len() > 256 {
-        true => excerpt(name),
-        false => name.into(),
+    let name = if name.len() > 256 {
+        excerpt(name)
+    } else {
+        name.into()
     };
     let flag = flag("--type", &name, &format!("={kind}"));
     let key = bonfire_spec::draft::quoted(&name);
@@ -280,9 +281,10 @@ fn set_nulls(text: &str, others: &BTreeSet<String>) -> String {
 /// A flag with a user's text and a `suffix` as its value, quoted for a shell if necessary.
 fn flag(name: &str, text: &str, suffix: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
-    match text.chars().all(is_plain) && !text.starts_with('-') {
-        true => format!("{name} {text}{suffix}"),
-        false => format!("{name}='{}{suffix}'", text.replace('\'', r"'\''")),
+    if text.chars().all(is_plain) && !text.starts_with('-') {
+        format!("{name} {text}{suffix}")
+    } else {
+        format!("{name}='{}{suffix}'", text.replace('\'', r"'\''"))
     }
 }
 

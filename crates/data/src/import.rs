@@ -192,9 +192,10 @@ fn report(
 ) -> Result<(), DataError> {
     let done = rows.log().bytes();
     let total = Some(rows.bytes_total);
-    match progress(Progress::Bytes { done, total }) {
-        true => Ok(()),
-        false => Err(DataError::Cancelled),
+    if progress(Progress::Bytes { done, total }) {
+        Ok(())
+    } else {
+        Err(DataError::Cancelled)
     }
 }
 

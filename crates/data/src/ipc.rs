@@ -53,9 +53,10 @@ fn convert(from: &Path, to: &Path) -> Result<(), DataError> {
     };
     let mut file = BufReader::new(File::open(from).map_err(|e| DataError::read(from, e))?);
     let start = file.fill_buf().map_err(|e| DataError::read(from, e))?;
-    let batches: Box<dyn RecordBatchReader> = match start.starts_with(FILE_START) {
-        true => Box::new(FileReader::try_new(file, None).map_err(unreadable)?),
-        false => Box::new(StreamReader::try_new(file, None).map_err(unreadable)?),
+    let batches: Box<dyn RecordBatchReader> = if start.starts_with(FILE_START) {
+        Box::new(FileReader::try_new(file, None).map_err(unreadable)?)
+    } else {
+        Box::new(StreamReader::try_new(file, None).map_err(unreadable)?)
     };
     let field = |field: &FieldRef| match field.data_type() {
         DataType::Interval(_) => field.as_ref().clone().with_data_type(DataType::Float64),

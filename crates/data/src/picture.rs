@@ -112,9 +112,10 @@ fn check_jpeg(bytes: &[u8]) -> Result<(), String> {
         };
         rest = rest.get(length..).unwrap_or_default();
     }
-    match rest.windows(2).rev().any(|pair| pair == END_OF_IMAGE) {
-        true => Ok(()),
-        false => Err("the JPEG image is cut off".to_owned()),
+    if rest.windows(2).rev().any(|pair| pair == END_OF_IMAGE) {
+        Ok(())
+    } else {
+        Err("the JPEG image is cut off".to_owned())
     }
 }
 
@@ -156,9 +157,12 @@ pub(crate) fn write_square(
     let [width, height] = match resizing {
         Resizing::Stretched => {
             let sides = [image.width(), image.height()];
-            let reduced = sides.map(|side| match side >= 2 * REDUCED_FACTOR * wanted {
-                true => REDUCED_FACTOR * wanted,
-                false => side,
+            let reduced = sides.map(|side| {
+                if side >= 2 * REDUCED_FACTOR * wanted {
+                    REDUCED_FACTOR * wanted
+                } else {
+                    side
+                }
             });
             if reduced != sides {
                 image = image.thumbnail_exact(reduced[0], reduced[1]);
@@ -283,9 +287,12 @@ pub(crate) mod tests {
         let preprocessing = ImagePreprocessing::plain(8);
         for (width, height) in [(1, 1), (8, 24), (4, 3_000), (5_000, 4), (600, 60)] {
             let is_near = |at: u32, side: u32| (2 * at + 1).abs_diff(side) <= 2 * width.min(height);
-            let colour = |x, y| match is_near(x, width) && is_near(y, height) {
-                true => Rgb([10, 20, 30]),
-                false => Rgb([255; 3]),
+            let colour = |x, y| {
+                if is_near(x, width) && is_near(y, height) {
+                    Rgb([10, 20, 30])
+                } else {
+                    Rgb([255; 3])
+                }
             };
             let bytes = encoded(RgbImage::from_fn(width, height, colour), ImageFormat::Png);
             let mut out = [0; 3 * 64];

@@ -163,9 +163,10 @@ impl RemotePart {
         // The window in which the disk has failed, for example because it was full. Smaller pieces do not need it.
         let mut without_disk = None;
         while let Some((first_window, _)) = rows.peek().copied() {
-            let rows_max = match without_disk == Some(first_window) {
-                true => in_memory,
-                false => in_memory.max(self.limits.disk_bytes / size),
+            let rows_max = if without_disk == Some(first_window) {
+                in_memory
+            } else {
+                in_memory.max(self.limits.disk_bytes / size)
             };
             let start = rows.clone();
             let mut selected = RowSetBuilder::new(chunk_rows(size));
@@ -181,9 +182,10 @@ impl RemotePart {
                 uses += 1;
             }
             let selected = selected.finish();
-            let downloaded = match selected.count() as u64 > in_memory {
-                true => self.download_to_disk(&selected, &earlier, is_dropped),
-                false => self.download_to_memory(&selected, &earlier, is_dropped),
+            let downloaded = if selected.count() as u64 > in_memory {
+                self.download_to_disk(&selected, &earlier, is_dropped)
+            } else {
+                self.download_to_memory(&selected, &earlier, is_dropped)
             };
             if let Err(DataError::Write { .. }) = downloaded {
                 rows = start;

@@ -160,9 +160,10 @@ impl DatasetStatistics {
 
     pub fn add(&mut self, block: &RecordBatch) {
         let is_wide = self.columns.len() > LISTED_COLUMNS_MAX;
-        let sampled = match is_wide {
-            true => Vec::new(),
-            false => self.sample.add_block(self.rows, block.num_rows()),
+        let sampled = if is_wide {
+            Vec::new()
+        } else {
+            self.sample.add_block(self.rows, block.num_rows())
         };
         let is_kept = self.sample.shrink();
         for (column, (plan, statistics)) in self.columns.iter_mut().enumerate() {
@@ -286,9 +287,12 @@ impl ColumnStatistics {
 
     fn add_sample(&mut self, values: &Values<'_>, rows: &[usize]) {
         if let Values::Numbers(numbers) = values {
-            let number = |row: &usize| match values.is_null(*row) {
-                true => f64::NAN,
-                false => numbers.value(*row),
+            let number = |row: &usize| {
+                if values.is_null(*row) {
+                    f64::NAN
+                } else {
+                    numbers.value(*row)
+                }
             };
             self.sample.extend(rows.iter().map(number));
         }
@@ -318,9 +322,10 @@ impl ColumnStatistics {
             mean: if_finite(self.moments.mean),
             std: if_finite(self.moments.std()),
             distinct,
-            distribution: match is_listed {
-                true => Vec::new(),
-                false => distribution(&self.sample, &self.moments),
+            distribution: if is_listed {
+                Vec::new()
+            } else {
+                distribution(&self.sample, &self.moments)
             },
             top,
             bytes: has_bytes.then_some(self.bytes),

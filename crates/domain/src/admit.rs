@@ -175,12 +175,13 @@ pub fn admit(
             warnings.extend(problems.extract_if(.., was_wrong).map(|p| p.to_string()));
         }
     }
-    match problems.is_empty() {
-        true => Ok(Admitted {
+    if problems.is_empty() {
+        Ok(Admitted {
             spec: admitted,
             notices: Notices { warnings, notes },
-        }),
-        false => Err(problems),
+        })
+    } else {
+        Err(problems)
     }
 }
 

@@ -131,9 +131,12 @@ fn text_of(value: &Value) -> String {
 /// Words as a shell reads them, in quotes where that is necessary.
 pub fn shell_line(words: &[impl AsRef<str>]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+,=".contains(c);
-    let quoted = |word: &str| match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
+    let quoted = |word: &str| {
+        if !word.is_empty() && word.chars().all(is_plain) {
+            word.to_owned()
+        } else {
+            format!("'{}'", word.replace('\'', r"'\''"))
+        }
     };
     Vec::from_iter(words.iter().map(|word| quoted(word.as_ref()))).join(" ")
 }

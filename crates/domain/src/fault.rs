@@ -171,9 +171,10 @@ impl AttemptEnd {
 
     /// The end of an attempt that was ordered to stop. `save`: it wrote a checkpoint first.
     pub fn on_order(save: bool) -> AttemptEnd {
-        match save {
-            true => AttemptEnd::Yielded,
-            false => AttemptEnd::Stopped,
+        if save {
+            AttemptEnd::Yielded
+        } else {
+            AttemptEnd::Stopped
         }
     }
 }

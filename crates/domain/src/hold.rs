@@ -105,9 +105,10 @@ impl Closure {
             worker: self.worker,
             name: &self.name,
             device: self.device.as_deref(),
-            kind: match self.drains {
-                true => HoldKind::Draining,
-                false => HoldKind::Closed,
+            kind: if self.drains {
+                HoldKind::Draining
+            } else {
+                HoldKind::Closed
             },
             reason: &self.reason,
             sweep: None,

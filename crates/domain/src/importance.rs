@@ -86,9 +86,10 @@ mod tests {
                 parameters.insert("depth".to_owned(), json!(depth));
             }
             let is_pruned = number % 5 == 4;
-            let value = match is_pruned {
-                true => 9.0 * f64::from(number % 2),
-                false => lr.log10(),
+            let value = if is_pruned {
+                9.0 * f64::from(number % 2)
+            } else {
+                lr.log10()
             };
             TrialRow {
                 trial: format!("t/{number}"),

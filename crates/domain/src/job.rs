@@ -102,9 +102,10 @@ impl Lifetime {
         let idle_ms = self.idle_ms?;
         let is_idle = !is_busy && now.since(self.last_needed) >= idle_ms;
         let is_away = now.since(self.last_connected) >= idle_ms.max(AWAY_MS_MIN);
-        match is_connected {
-            true => is_idle.then_some(Departure::Idle),
-            false => (is_idle || is_away).then_some(Departure::CoordinatorAway),
+        if is_connected {
+            is_idle.then_some(Departure::Idle)
+        } else {
+            (is_idle || is_away).then_some(Departure::CoordinatorAway)
         }
     }
 }

@@ -252,9 +252,10 @@ impl Work {
         }
         self.is_shared |= !is_whole;
         let finished = parts.iter().filter_map(Part::result).count();
-        let (done, total) = match is_whole {
-            true => self.rows,
-            false => (finished as u64, count as u64),
+        let (done, total) = if is_whole {
+            self.rows
+        } else {
+            (finished as u64, count as u64)
         };
         Ok(LeaseReply {
             answer,

@@ -305,20 +305,21 @@ impl WorkerEvent {
                 steps,
             };
         }
-        match metrics.is_empty() {
-            true => WorkerEvent::Observed {
+        if metrics.is_empty() {
+            WorkerEvent::Observed {
                 id,
                 step,
                 epoch,
                 value,
-            },
-            false => WorkerEvent::Measured {
+            }
+        } else {
+            WorkerEvent::Measured {
                 id,
                 step,
                 epoch,
                 value,
                 metrics,
-            },
+            }
         }
     }
 }

@@ -32,10 +32,12 @@ struct Login<'a> {
 impl Login<'_> {
     fn find(url: &str) -> Option<Login<'_>> {
         let (scheme, text) = url.split_once("://")?;
-        let end = match names_files(scheme) {
-            true if has_valid_port(authority(text)) => authority(text).len(),
-            true => text.len(),
-            false => start_of_settings(text),
+        let end = if !names_files(scheme) {
+            start_of_settings(text)
+        } else if has_valid_port(authority(text)) {
+            authority(text).len()
+        } else {
+            text.len()
         };
         let at = text[..end].rfind('@')?;
         let (user, password) = text[..at].split_once(':')?;
@@ -67,9 +69,12 @@ pub fn escape(url: &str) -> String {
 pub fn remove(url: &str) -> String {
     let url = Login::find(url).map_or_else(
         || url.to_owned(),
-        |login| match login.user.is_empty() && has_tokens(login.scheme) {
-            true => format!("{}://{}", login.scheme, login.rest),
-            false => format!("{}://{}@{}", login.scheme, login.user, login.rest),
+        |login| {
+            if login.user.is_empty() && has_tokens(login.scheme) {
+                format!("{}://{}", login.scheme, login.rest)
+            } else {
+                format!("{}://{}@{}", login.scheme, login.user, login.rest)
+            }
         },
     );
     let is_database = url.split_once("://").is_some_and(|(s, _)| !names_files(s));
@@ -117,9 +122,10 @@ fn hide_settings(mut text: &str) -> String {
     let mut hidden = String::new();
     while let Some(start) = text.to_ascii_lowercase().find(KEY) {
         let (before, value) = text.split_at(start + KEY.len());
-        let end = match value.starts_with(['\'', '"']) {
-            true => value.find('\n'),
-            false => value.find(char::is_whitespace),
+        let end = if value.starts_with(['\'', '"']) {
+            value.find('\n')
+        } else {
+            value.find(char::is_whitespace)
         };
         hidden.push_str(before);
         hidden.push_str("***");

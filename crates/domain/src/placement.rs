@@ -120,13 +120,14 @@ pub fn decide_starts(
         free = others;
     }
     starts.sort_by_key(|group| Reverse(group.len()));
-    match starts.is_empty() {
-        true => Err(Skip::TooFew {
+    if starts.is_empty() {
+        Err(Skip::TooFew {
             free: most,
             wanted: members_min,
             has_unlike: in_all > most,
-        }),
-        false => Ok(starts),
+        })
+    } else {
+        Ok(starts)
     }
 }
 
@@ -165,9 +166,10 @@ fn find_free<'a>(
     may_queue: bool,
     usable: impl Fn(&WorkerState) -> bool,
 ) -> Result<Found<'a>, Skip> {
-    let attempts_max = match may_queue && !takes_several(spec) {
-        true => QUEUE_PER_SLOT,
-        false => 1,
+    let attempts_max = if may_queue && !takes_several(spec) {
+        QUEUE_PER_SLOT
+    } else {
+        1
     };
     let by_model =
         has_several_gpus(spec) && !must_mix_models(spec, cluster.workers().map(|w| parts(&w.info)));

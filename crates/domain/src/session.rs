@@ -259,9 +259,10 @@ impl Session {
             return vec![SessionAction::End { slot, id, save }];
         }
         // If the attempt is not here, it has ended, and the leader must be told.
-        match self.status().attempts.contains(&id) {
-            true => vec![],
-            false => self.report(now, ended(id, AttemptEnd::on_order(save))),
+        if self.status().attempts.contains(&id) {
+            vec![]
+        } else {
+            self.report(now, ended(id, AttemptEnd::on_order(save)))
         }
     }
 
@@ -407,9 +408,10 @@ impl Session {
     }
 
     fn send_waiting(&mut self, now: Now) -> Vec<SessionAction> {
-        match self.connected {
-            true => send(self.outbox.release(now)),
-            false => vec![],
+        if self.connected {
+            send(self.outbox.release(now))
+        } else {
+            vec![]
         }
     }
 }

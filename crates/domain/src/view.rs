@@ -285,9 +285,10 @@ fn objective(sweep: &Sweep, objective: &Objective) -> ObjectiveDocument {
 fn best(sweep: &Sweep) -> Option<BestDocument> {
     let (value, number) = sweep.best_trial()?;
     let trial = sweep.trial(number)?;
-    let test = match sweep.state.is_terminal() {
-        true => finite(sweep.test_metrics(number)),
-        false => BTreeMap::new(),
+    let test = if sweep.state.is_terminal() {
+        finite(sweep.test_metrics(number))
+    } else {
+        BTreeMap::new()
     };
     Some(BestDocument {
         trial: sweep.label_of(number),

@@ -9,9 +9,10 @@ fn spec(model: &str, search: &str) -> Result<Spec, String> {
     let text = format!(
         "kind: sweep\nversion: 1\nname: a\ntask: classification\ndata: {{ dataset: ./d.csv, label: y{} }}\nmodel: {model}\n\
          train: {{ epochs: 9 }}\nsearch:\n{search}",
-        match model.contains("cnn") {
-            true => ", image: { column: i, shape: [1, 8, 8] }",
-            false => "",
+        if model.contains("cnn") {
+            ", image: { column: i, shape: [1, 8, 8] }"
+        } else {
+            ""
         }
     );
     let found = check(text.as_bytes(), &[]);

@@ -173,9 +173,10 @@ fn context_length(input: &InputShape) -> Result<usize, String> {
 }
 
 fn check_dropout(dropout: f64) -> Result<(), String> {
-    match (0.0..1.0).contains(&dropout) {
-        true => Ok(()),
-        false => Err(format!("dropout {dropout} is not in 0..1")),
+    if (0.0..1.0).contains(&dropout) {
+        Ok(())
+    } else {
+        Err(format!("dropout {dropout} is not in 0..1"))
     }
 }
 

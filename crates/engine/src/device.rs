@@ -112,12 +112,13 @@ pub(crate) fn check_precision(device: &DeviceSpec, precision: Precision) -> Resu
         return Ok(());
     };
     let gpu = cuda_gpu(*index).map_err(|error| error.to_string())?;
-    match gpu.has_bf16() {
-        true => Ok(()),
-        false => Err(format!(
+    if gpu.has_bf16() {
+        Ok(())
+    } else {
+        Err(format!(
             "train.precision: {} (sm_{}) only emulates bf16; use f16 or f32",
             gpu.name, gpu.capability
-        )),
+        ))
     }
 }
 
@@ -129,8 +130,9 @@ pub(crate) fn is_cpu(device: &Device) -> bool {
 /// previous step is computed.
 pub(crate) fn upload<T>(device: &Device, copy: impl FnOnce() -> T) -> T {
     static STREAM: LazyLock<StreamId> = LazyLock::new(StreamId::allocate);
-    match is_cpu(device) {
-        true => copy(),
-        false => STREAM.executes(copy),
+    if is_cpu(device) {
+        copy()
+    } else {
+        STREAM.executes(copy)
     }
 }

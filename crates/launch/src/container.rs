@@ -96,9 +96,10 @@ impl Container<'_> {
         command
             .args(["-c", &shortened(START), "sh"])
             .arg(&self.python);
-        match self.variables.contains_key("HOME") {
-            true => command.args(["", ""]),
-            false => command.args([&self.image.home, &self.image.user]),
+        if self.variables.contains_key("HOME") {
+            command.args(["", ""]);
+        } else {
+            command.args([&self.image.home, &self.image.user]);
         };
         command.args(program);
         command
@@ -177,10 +178,11 @@ impl Container<'_> {
         command.arg(format!("--env=HOME={}", self.home.display()));
         for (name, value) in self.variables {
             let is_read = READ_BY_RUNTIME.iter().any(|start| name.starts_with(start));
-            match is_read && !self.secrets.contains(name) {
-                true => command.arg(format!("--env={name}={value}")),
+            if is_read && !self.secrets.contains(name) {
+                command.arg(format!("--env={name}={value}"));
+            } else {
                 // All users of the machine can read the arguments.
-                false => command.arg(format!("--env={name}")).env(name, value),
+                command.arg(format!("--env={name}")).env(name, value);
             };
         }
         command.args(&engine.options);

@@ -142,11 +142,10 @@ impl Variables {
         };
         let lost = named.0.iter().filter(|(name, value)| !is_kept(name, value));
         let names: Vec<&str> = lost.map(|(name, _)| name.as_str()).collect();
-        let advice = match names.iter().any(|name| name.ends_with("_VISIBLE_DEVICES")) {
-            true => {
-                "; resources.gpu asks for GPUs, and resources.gpu_numbers: true for their numbers instead of UUIDs"
-            }
-            false => "",
+        let advice = if names.iter().any(|name| name.ends_with("_VISIBLE_DEVICES")) {
+            "; resources.gpu asks for GPUs, and resources.gpu_numbers: true for their numbers instead of UUIDs"
+        } else {
+            ""
         };
         (!names.is_empty()).then(|| {
             format!("the program does not get the spec's value of {}, which bonfire sets itself: remove it from the spec{advice}", names.join(", "))

@@ -21,11 +21,12 @@ pub const BATCH_TEXTS_MAX: usize = 100;
 /// Checks the length of a text. `what` describes it in the error.
 pub fn length(what: &str, text: &str, max: usize) -> Result<(), RunsError> {
     let found = text.chars().count();
-    match found > max {
-        true => Err(invalid(format!(
+    if found > max {
+        Err(invalid(format!(
             "{what} has {found} characters; at most {max} are allowed"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -34,11 +35,12 @@ pub fn key(key: &str) -> Result<(), RunsError> {
     length("the key", key, KEY_MAX)?;
     let is_allowed = |c: char| c.is_alphanumeric() || "_-./ :".contains(c);
     let is_path = key.split('/').all(|part| !["", ".", ".."].contains(&part));
-    match !key.is_empty() && key.chars().all(is_allowed) && is_path {
-        true => Ok(()),
-        false => Err(invalid(format!(
+    if !key.is_empty() && key.chars().all(is_allowed) && is_path {
+        Ok(())
+    } else {
+        Err(invalid(format!(
             "{key:?} cannot be a key: use letters, digits, _ - . : / and spaces, and no empty part between slashes"
-        ))),
+        )))
     }
 }
 
@@ -54,8 +56,9 @@ pub fn name(what: &str, name: &str, max: usize) -> Result<(), RunsError> {
 pub fn id(what: &str, id: &str) -> Result<(), RunsError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     let has_valid_start = id.starts_with(|c: char| c.is_ascii_alphanumeric());
-    match has_valid_start && id.len() <= 256 && id.chars().all(is_allowed) {
-        true => Ok(()),
-        false => Err(invalid(format!("{id:?} is not a valid {what}"))),
+    if has_valid_start && id.len() <= 256 && id.chars().all(is_allowed) {
+        Ok(())
+    } else {
+        Err(invalid(format!("{id:?} is not a valid {what}")))
     }
 }

@@ -83,12 +83,13 @@ pub(crate) fn parse_order(text: &str) -> Result<Order, RunsError> {
     if !is_descending {
         reader.take_word("ASC");
     }
-    match reader.at == reader.tokens.len() {
-        true => Ok(Order {
+    if reader.at == reader.tokens.len() {
+        Ok(Order {
             field,
             is_descending,
-        }),
-        false => Err(reader.unexpected("ASC or DESC")),
+        })
+    } else {
+        Err(reader.unexpected("ASC or DESC"))
     }
 }
 

@@ -60,9 +60,10 @@ pub fn garbage(
     for row in statement.query_map(arguments, |row| Ok((row.get(0)?, row.get(1)?)))? {
         let (id, is_trial): (String, bool) = row?;
         let location = run_info(connection, &id)?.artifact_uri;
-        match !is_trial && found.add_files(connection, location)? {
-            true => found.runs.push(id),
-            false => found.kept.push(id),
+        if !is_trial && found.add_files(connection, location)? {
+            found.runs.push(id);
+        } else {
+            found.kept.push(id);
         }
     }
     let sql = "SELECT m.id, m.experiment FROM logged_models m JOIN experiments e ON e.id = m.experiment \
@@ -70,9 +71,10 @@ pub fn garbage(
     let mut statement = connection.prepare(sql)?;
     for row in statement.query_map([before], |row| Ok((row.get(0)?, row.get(1)?)))? {
         let (id, experiment): (String, i64) = row?;
-        match found.add_files(connection, logged::location(experiment, &id))? {
-            true => found.models.push(id),
-            false => found.kept.push(id),
+        if found.add_files(connection, logged::location(experiment, &id))? {
+            found.models.push(id);
+        } else {
+            found.kept.push(id);
         }
     }
     let sql = "SELECT CAST(id AS TEXT) FROM experiments WHERE stage = 'deleted' AND updated <= ?1 \

@@ -293,11 +293,12 @@ fn check_alias(alias: &str) -> Result<(), RunsError> {
         .strip_prefix(['v', 'V'])
         .is_some_and(|rest| !rest.is_empty() && rest.chars().all(|c| c.is_ascii_digit()));
     let is_reserved = is_version || alias.eq_ignore_ascii_case("latest");
-    match !alias.is_empty() && alias.chars().all(is_allowed) && !is_reserved {
-        true => Ok(()),
-        false => Err(invalid(format!(
+    if !alias.is_empty() && alias.chars().all(is_allowed) && !is_reserved {
+        Ok(())
+    } else {
+        Err(invalid(format!(
             "{alias:?} cannot be an alias: use letters, digits, _ and -; latest and names such as v1 are reserved"
-        ))),
+        )))
     }
 }
 

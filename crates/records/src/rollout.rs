@@ -151,9 +151,10 @@ impl Rollout {
             self.requests_needed = more;
         }
         let share = self.share();
-        let what = match self.shadow {
-            true => format!("{reason}; now {share} % of all requests are compared"),
-            false => format!("{reason}; the new version now gets {share} % of all requests"),
+        let what = if self.shadow {
+            format!("{reason}; now {share} % of all requests are compared")
+        } else {
+            format!("{reason}; the new version now gets {share} % of all requests")
         };
         self.note(time, what, String::new());
     }
@@ -368,11 +369,12 @@ pub(crate) fn apply(
                 step_ends_ms: None,
             };
             let share = new.share();
-            let what = match shadow {
-                true => format!(
+            let what = if shadow {
+                format!(
                     "version {version} is compared on {share} % of the requests; clients get the predictions of version {old_version}"
-                ),
-                false => format!("version {version} answers {share} % of the requests"),
+                )
+            } else {
+                format!("version {version} answers {share} % of the requests")
             };
             new.note(time, what, user);
             new

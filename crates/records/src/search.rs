@@ -61,11 +61,12 @@ pub struct DatasetFilter {
 }
 
 fn check_limit(count: usize, what: &str, max: usize) -> Result<(), RunsError> {
-    match count > max {
-        true => Err(invalid(format!(
+    if count > max {
+        Err(invalid(format!(
             "the search has {count} {what}; at most {max} are allowed"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -337,9 +338,10 @@ impl Query {
             let dataset = search.order_datasets.get(at).and_then(Option::as_ref);
             let first = self.value_source(&field, dataset)?;
             let second = self.value_source(&field, dataset)?;
-            let value = match self.is_numeric_parameter(&field) {
-                true => format!("iif({IS_NUMBER}, CAST(o.value AS REAL), o.value)"),
-                false => "o.value".to_owned(),
+            let value = if self.is_numeric_parameter(&field) {
+                format!("iif({IS_NUMBER}, CAST(o.value AS REAL), o.value)")
+            } else {
+                "o.value".to_owned()
             };
             columns.push(format!(
                 "CASE (SELECT o.value IS NULL {first}) WHEN 0 THEN 0 WHEN 1 THEN 1 ELSE 2 END, \
@@ -353,9 +355,10 @@ impl Query {
     /// The part of the finished query from `FROM` to the last condition.
     fn source(&self) -> Result<String, RunsError> {
         check_limit(self.parameters.len(), "values", VALUES_MAX)?;
-        let conditions = match self.conditions.is_empty() {
-            true => "1".to_owned(),
-            false => self.conditions.join(" AND "),
+        let conditions = if self.conditions.is_empty() {
+            "1".to_owned()
+        } else {
+            self.conditions.join(" AND ")
         };
         Ok(format!("FROM {} e WHERE {conditions}", self.table.name))
     }
@@ -410,9 +413,10 @@ fn on_datasets<'a>(
         parameters.extend([SqlValue::from(name.clone()), digest.clone().into()]);
         conditions.push("o.dataset = ? AND o.digest = coalesce(?, o.digest)");
     }
-    match conditions.is_empty() {
-        true => "1".to_owned(),
-        false => format!("({})", conditions.join(" OR ")),
+    if conditions.is_empty() {
+        "1".to_owned()
+    } else {
+        format!("({})", conditions.join(" OR "))
     }
 }
 

@@ -373,11 +373,12 @@ fn check_experiment(connection: &Connection, name: &str) -> Result<(), RunsError
 
 pub(crate) fn find_active(connection: &Connection, id: &str) -> Result<(RunInfo, i64), RunsError> {
     let (info, number) = read::find_run(connection, id)?;
-    match info.lifecycle_stage == "active" {
-        true => Ok((info, number)),
-        false => Err(invalid(format!(
+    if info.lifecycle_stage == "active" {
+        Ok((info, number))
+    } else {
+        Err(invalid(format!(
             "the run {id} is deleted: restore it first"
-        ))),
+        )))
     }
 }
 

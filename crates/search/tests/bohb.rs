@@ -47,9 +47,10 @@ fn ones(point: &Assignment, coins: u64, seed: u64) -> f64 {
     };
     let part = |(name, value): (&String, &Value)| {
         let value = value.as_f64().unwrap();
-        match name.starts_with('a') {
-            true => value,
-            false => (0..coins).filter(|_| unit() < value).count() as f64 / coins as f64,
+        if name.starts_with('a') {
+            value
+        } else {
+            (0..coins).filter(|_| unit() < value).count() as f64 / coins as f64
         }
     };
     point.iter().map(part).sum()

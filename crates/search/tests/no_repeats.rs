@@ -70,9 +70,10 @@ fn check(
     };
     let last = random + suggested - 4;
     for number in 0..last {
-        let point = match number < random {
-            true => one(others.suggest(number)),
-            false => one(sampler.suggest(number)),
+        let point = if number < random {
+            one(others.suggest(number))
+        } else {
+            one(sampler.suggest(number))
         };
         add(number, &point);
         let value = value(&point);

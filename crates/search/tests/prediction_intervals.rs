@@ -154,9 +154,10 @@ impl Task {
         let mut held = 0;
         let mut all = 0;
         for number in 0..TRIALS {
-            let expected = match number >= PREDICTED_FROM && number % 3 == 0 {
-                true => sampler.explain(&sampler, number, 1).0[0].expected,
-                false => None,
+            let expected = if number >= PREDICTED_FROM && number % 3 == 0 {
+                sampler.explain(&sampler, number, 1).0[0].expected
+            } else {
+                None
             };
             let Suggestion::Trial(parameters) = sampler.suggest(number) else {
                 panic!("the space is not finite");

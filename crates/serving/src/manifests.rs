@@ -38,9 +38,12 @@ const LABEL_MAX: usize = 50;
 
 /// Turns a text into a name that Kubernetes allows for services: a letter, followed by lower-case letters, digits and dashes.
 pub fn dns_label(text: &str) -> String {
-    let convert = |c: char| match c.is_ascii_alphanumeric() {
-        true => c.to_ascii_lowercase(),
-        false => '-',
+    let convert = |c: char| {
+        if c.is_ascii_alphanumeric() {
+            c.to_ascii_lowercase()
+        } else {
+            '-'
+        }
     };
     let label: String = text.chars().map(convert).take(LABEL_MAX).collect();
     match label.trim_matches('-') {

@@ -131,12 +131,11 @@ fn router(server: Server) -> Router {
 async fn check_and_count(State(server): State<Server>, request: Request, next: Next) -> Response {
     let start = Instant::now();
     let checked = server.access.check(request.uri().path(), request.headers());
-    let (headers, name) = match server.traces.is_off() {
-        true => (HeaderMap::new(), String::new()),
-        false => {
-            let name = format!("{} {}", request.method(), request.uri().path());
-            (request.headers().clone(), name)
-        }
+    let (headers, name) = if server.traces.is_off() {
+        (HeaderMap::new(), String::new())
+    } else {
+        let name = format!("{} {}", request.method(), request.uri().path());
+        (request.headers().clone(), name)
     };
     let is_http1 = request.version() < Version::HTTP_2;
     let mut response = match checked {
@@ -238,16 +237,19 @@ impl FromRequestParts<Server> for ModelPath {
 fn requested_versions(server: &Server, path: &ModelPath) -> Result<Versions, Problem> {
     let versions = server.versions();
     let version = &versions.current.model.version;
-    match *path.name == *server.name {
-        true if path.version.is_empty() => Ok(versions),
-        true if path.version == *version => Ok(Versions::only(versions.current)),
-        _ => Err(Problem::new(
+    let is_served = *path.name == *server.name;
+    if is_served && path.version.is_empty() {
+        Ok(versions)
+    } else if is_served && path.version == *version {
+        Ok(Versions::only(versions.current))
+    } else {
+        Err(Problem::new(
             StatusCode::NOT_FOUND,
             format!(
                 "there is no such model; {} is served, version {version}",
                 server.name
             ),
-        )),
+        ))
     }
 }
 

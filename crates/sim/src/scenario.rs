@@ -234,9 +234,10 @@ pub fn asha_spec(trials: u32) -> String {
 /// - `trials`: the limit, which with population based training includes the forks.
 pub fn scheduled_spec(scheduler: &str, trials: u32) -> String {
     let spec = asha_spec(trials).replace("asha, min: 1, max: 9, eta: 3", scheduler);
-    match scheduler.starts_with("bohb") {
-        true => spec.replace("kind: sobol", "kind: auto"),
-        false => spec,
+    if scheduler.starts_with("bohb") {
+        spec.replace("kind: sobol", "kind: auto")
+    } else {
+        spec
     }
 }
 

@@ -165,9 +165,12 @@ mod tests {
         let of =
             |cell: &dyn Fn(i64) -> Value| (1..=configurations).map(cell).collect::<Vec<Value>>();
         let real = Value::Real;
-        let error = |n: i64, unit: i32| match diverges && n == 1 {
-            true => f64::INFINITY,
-            false => (n + 10) as f64 - f64::from(unit) / 3.0,
+        let error = |n: i64, unit: i32| {
+            if diverges && n == 1 {
+                f64::INFINITY
+            } else {
+                (n + 10) as f64 - f64::from(unit) / 3.0
+            }
         };
         let cost = |n| {
             if slow && n == configurations {

@@ -161,9 +161,10 @@ impl Table {
             .enumerate()
             .map(|(index, key)| {
                 let key = key?;
-                let is_configuration = match has_conditions {
-                    true => space.contains(&selected.assignment(space, index)),
-                    false => !key.contains(&0),
+                let is_configuration = if has_conditions {
+                    space.contains(&selected.assignment(space, index))
+                } else {
+                    !key.contains(&0)
                 };
                 let is_allowed = is_configuration
                     && (!sampler.is_constrained()

@@ -97,9 +97,10 @@ impl CheckResult {
             .iter()
             .map(|(k, v)| format!("{k} = {v}"))
             .collect();
-        let first = match first.is_empty() {
-            true => String::new(),
-            false => format!(", the first one with {}", first.join(", ")),
+        let first = if first.is_empty() {
+            String::new()
+        } else {
+            format!(", the first one with {}", first.join(", "))
         };
         match (self.failed, self.first.is_empty()) {
             (0, _) => format!("{} holds", self.check),

@@ -160,9 +160,10 @@ impl Program<'_> {
             Some(_) => Stdio::piped(),
             None => log.try_clone().map_err(cannot_write(self.log))?.into(),
         };
-        let mut command = match self.words[0].contains('/') {
-            true => Command::new(self.folder.join(&self.words[0])),
-            false => Command::new(&self.words[0]),
+        let mut command = if self.words[0].contains('/') {
+            Command::new(self.folder.join(&self.words[0]))
+        } else {
+            Command::new(&self.words[0])
         };
         command.args(&self.words[1..]).current_dir(&self.folder);
         command.stdin(Stdio::null()).stdout(stdout).stderr(log);

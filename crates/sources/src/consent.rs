@@ -162,9 +162,10 @@ fn refusal(update: &Update<'_>, known: &Known) -> Error {
         (None, Some(_)) => "this is not the source that you have last used for this dataset",
         (None, None) => "you have not named or accepted this source on this machine",
     };
-    let risk = match known.has_command {
-        true => "its command would run as you",
-        false => "it would be read with your files and passwords",
+    let risk = if known.has_command {
+        "its command would run as you"
+    } else {
+        "it would be read with your files and passwords"
     };
     let all = if update.all { " --all" } else { "" };
     Error::invalid(format!("{problem}, and {risk}")).hint_command(format!(

@@ -196,9 +196,10 @@ pub async fn ingest(
         reporter: client.reporter,
     };
     let fetch = async {
-        match source.remote.command.is_empty() {
-            true => fetch_with_retries(&source.remote, folder, &options).await,
-            false => command::fetch(name, &source, folder, &options).await,
+        if source.remote.command.is_empty() {
+            fetch_with_retries(&source.remote, folder, &options).await
+        } else {
+            command::fetch(name, &source, folder, &options).await
         }
     };
     let mut fetched = tokio::select! {
@@ -222,9 +223,10 @@ pub async fn ingest(
         folder,
         has_other_checks,
     };
-    let (new_rows, mut left_out) = match fetched.rows == 0 && fetched.position.is_some() {
-        true => (None, Vec::new()),
-        false => ingestion.import_rows(&fetched, previous.as_ref()).await?,
+    let (new_rows, mut left_out) = if fetched.rows == 0 && fetched.position.is_some() {
+        (None, Vec::new())
+    } else {
+        ingestion.import_rows(&fetched, previous.as_ref()).await?
     };
     left_out.append(&mut fetched.left_out);
     let unreadable = ingestion

@@ -91,12 +91,15 @@ impl Ingestion<'_> {
                 imported.map(|(imported, left_out)| (Some(imported), left_out))
             }
         };
-        let (imported, left_out) = imported.map_err(|failure| match previous.is_some() {
-            true => failure.hint(format!(
-                "if the table's columns have changed: bonfire dataset update {} --all",
-                self.name
-            )),
-            false => failure,
+        let (imported, left_out) = imported.map_err(|failure| {
+            if previous.is_some() {
+                failure.hint(format!(
+                    "if the table's columns have changed: bonfire dataset update {} --all",
+                    self.name
+                ))
+            } else {
+                failure
+            }
         })?;
         if let Some(imported) = &imported {
             self.check_schema(imported)?;
@@ -150,16 +153,15 @@ impl Ingestion<'_> {
             .filter(|c| !schema.contains_key(&c.name));
         let unexpected = unexpected.map(|column| format!("{} is not in the schema", column.name));
         let problems: Vec<String> = missing.into_iter().chain(unexpected).collect();
-        match schema.is_empty() || problems.is_empty() {
-            true => Ok(()),
-            false => {
-                let problems = text::cut(&problems.join(", "), 200);
-                let text = format!(
-                    "{}: the columns do not match the schema: {problems}",
-                    self.name
-                );
-                Err(Error::invalid(text).hint("nothing was added"))
-            }
+        if schema.is_empty() || problems.is_empty() {
+            Ok(())
+        } else {
+            let problems = text::cut(&problems.join(", "), 200);
+            let text = format!(
+                "{}: the columns do not match the schema: {problems}",
+                self.name
+            );
+            Err(Error::invalid(text).hint("nothing was added"))
         }
     }
 
@@ -178,9 +180,10 @@ impl Ingestion<'_> {
             None => None,
         };
         let old = previous.map(|(old, _)| old);
-        let (old, quarantined) = match fetched.is_truncated {
-            true => (old.as_ref().map(import::without_rows), None),
-            false => (old, quarantined),
+        let (old, quarantined) = if fetched.is_truncated {
+            (old.as_ref().map(import::without_rows), None)
+        } else {
+            (old, quarantined)
         };
         for dataset in old.iter().chain(&quarantined) {
             files::fetch(self.client, dataset, self.folder).await?;

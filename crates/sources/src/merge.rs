@@ -38,9 +38,12 @@ impl Ingestion<'_> {
         let folder = self.folder;
         let key = &self.source.key;
         let blob = |digest: &Digest| files::path(folder, digest);
-        let find_replaced = |old: &DatasetManifest, new: &DatasetManifest| match key.is_empty() {
-            true => Ok(RowSet::new()),
-            false => replaced_rows(old, new, key, &blob),
+        let find_replaced = |old: &DatasetManifest, new: &DatasetManifest| {
+            if key.is_empty() {
+                Ok(RowSet::new())
+            } else {
+                replaced_rows(old, new, key, &blob)
+            }
         };
         let none = RowSet::new();
         // A stream has a message for each change of a row. Only the newest counts.
@@ -88,14 +91,13 @@ impl Ingestion<'_> {
             return Err(Error::invalid(text)
                 .hint("nothing was added; correct the checks, or raise quarantine_max"));
         }
-        let quarantine = match failed_rows.is_empty() {
-            true => None,
-            false => {
-                let good: RowSet = (0..to_check.rows)
-                    .filter(|row| !failed_rows.contains(row))
-                    .collect();
-                Some(combine(&[(&to_check, &good)], &blob, folder)?)
-            }
+        let quarantine = if failed_rows.is_empty() {
+            None
+        } else {
+            let good: RowSet = (0..to_check.rows)
+                .filter(|row| !failed_rows.contains(row))
+                .collect();
+            Some(combine(&[(&to_check, &good)], &blob, folder)?)
         };
         let rows = match old {
             Some(old) => {
@@ -143,12 +145,11 @@ impl Ingestion<'_> {
             self.client.reporter.warn(&format!("{}: {line}", self.name));
         }
         let refused = failures(checks, Otherwise::Refuse);
-        match refused.is_empty() {
-            true => Ok(()),
-            false => {
-                let text = format!("{}: {}", self.name, refused.join("; "));
-                Err(Error::invalid(text).hint("nothing was added"))
-            }
+        if refused.is_empty() {
+            Ok(())
+        } else {
+            let text = format!("{}: {}", self.name, refused.join("; "));
+            Err(Error::invalid(text).hint("nothing was added"))
         }
     }
 }
@@ -219,10 +220,12 @@ pub fn column_changes(old: &DatasetManifest, new: &DatasetManifest) -> Option<St
         .collect();
     let old_names = old.columns.iter().map(|column| &column.name);
     let is_same_order = old_names.eq(new.columns.iter().map(|column| &column.name));
-    match parts.is_empty() {
-        false => Some(format!("columns have changed ({})", parts.join("; "))),
-        true if !is_same_order => Some(OTHER_ORDER.to_owned()),
-        true => None,
+    if !parts.is_empty() {
+        Some(format!("columns have changed ({})", parts.join("; ")))
+    } else if !is_same_order {
+        Some(OTHER_ORDER.to_owned())
+    } else {
+        None
     }
 }
 

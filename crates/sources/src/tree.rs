@@ -39,9 +39,10 @@ pub async fn import(
         Some(name) => name.to_owned(),
         None => {
             let name = name_of(text, base).unwrap_or_else(|| "files".to_owned());
-            let name = match tree::has_rows(client, &name).await? {
-                true => derived_name(&name, "-files"),
-                false => name,
+            let name = if tree::has_rows(client, &name).await? {
+                derived_name(&name, "-files")
+            } else {
+                name
             };
             bonfire_client::dataset::usable_name(client, name).await?
         }
@@ -72,14 +73,17 @@ pub async fn open(
     base: &Path,
     is_in_place: bool,
 ) -> Result<Arc<dyn Source>, Error> {
-    let fence = async |name: String| match is_in_place {
-        true => client
-            .fleet
-            .blobs()
-            .check_place(&name)
-            .await
-            .map(|listed| Some(Fence::new(listed))),
-        false => Ok(None),
+    let fence = async |name: String| {
+        if is_in_place {
+            client
+                .fleet
+                .blobs()
+                .check_place(&name)
+                .await
+                .map(|listed| Some(Fence::new(listed)))
+        } else {
+            Ok(None)
+        }
     };
     if !is_url(text) {
         let folder = Folder::new(&base.join(text))?;

@@ -156,9 +156,10 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
         Input::Mixed(columns) => {
             line("  embed: # pretrained networks turn these columns into features; from huggingface.co, or folders".into());
             for column in columns {
-                let (network, note) = match column.has_encoded_images() {
-                    true => (IMAGE_NETWORK.0, "size: 128 would be faster".to_owned()),
-                    false => text_network(column, "reads 128 tokens, unless you set context"),
+                let (network, note) = if column.has_encoded_images() {
+                    (IMAGE_NETWORK.0, "size: 128 would be faster".to_owned())
+                } else {
+                    text_network(column, "reads 128 tokens, unless you set context")
                 };
                 let column = quoted(&column.name);
                 line(format!("    {column}: {{ name: {network} }} # {note}"));
@@ -209,9 +210,10 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
     line("  # missing: drop # leaves out rows with an empty cell; fill, the default, fills these cells".into());
     let is_table = matches!(choice.input, Input::Table);
     if table.valid.is_none() {
-        line(match is_table && trees::has_folds(table.rows_expected) {
-            true => "  split: { folds: 5 } # cross-validation, because with few rows one split would rank the trials by chance".into(),
-            false => "  # split: { train: 0.8, valid: 0.2 } # the shares of the rows for training and for validation".into(),
+        line(if is_table && trees::has_folds(table.rows_expected) {
+            "  split: { folds: 5 } # cross-validation, because with few rows one split would rank the trials by chance".into()
+        } else {
+            "  # split: { train: 0.8, valid: 0.2 } # the shares of the rows for training and for validation".into()
         });
     }
     if !is_table {
@@ -253,14 +255,15 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
 
 /// The network for a column of texts, and a comment that begins with `note`.
 fn text_network(column: &Column, note: &str) -> (&'static str, String) {
-    match has_other_language(column) {
-        true => (
+    if has_other_language(column) {
+        (
             MULTILINGUAL_NETWORK,
             format!("{note}; multilingual, since the texts do not look English"),
-        ),
-        false => (
+        )
+    } else {
+        (
             ENGLISH_NETWORK,
             format!("{note}; for English, while {MULTILINGUAL_NETWORK} reads other languages"),
-        ),
+        )
     }
 }

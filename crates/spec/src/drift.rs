@@ -214,9 +214,12 @@ impl BaselineColumn {
                 differences.fold(0.0, f64::max)
             }
             Bins::Values(_) => {
-                let term = |share: f64, mean: f64| match share > 0.0 {
-                    true => share * libm::log2(share / mean),
-                    false => 0.0,
+                let term = |share: f64, mean: f64| {
+                    if share > 0.0 {
+                        share * libm::log2(share / mean)
+                    } else {
+                        0.0
+                    }
                 };
                 let divergence: f64 = pairs()
                     .map(|(before, now)| {

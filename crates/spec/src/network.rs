@@ -43,9 +43,10 @@ pub struct Network {
 impl Network {
     /// The precision of its stored features.
     pub fn precision(&self) -> Precision {
-        match self.features_in_bf16 {
-            true => Precision::Bf16,
-            false => Precision::F32,
+        if self.features_in_bf16 {
+            Precision::Bf16
+        } else {
+            Precision::F32
         }
     }
 }

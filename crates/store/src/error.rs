@@ -77,9 +77,10 @@ impl StoreError {
         }
         let path = path.to_path_buf();
         let found = u16::from_le_bytes([head[4], head[5]]);
-        match found == known {
-            true => Ok(()),
-            false => Err(StoreError::Format { path, found, known }),
+        if found == known {
+            Ok(())
+        } else {
+            Err(StoreError::Format { path, found, known })
         }
     }
 

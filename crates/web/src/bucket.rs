@@ -196,12 +196,13 @@ fn check_endpoint(name: &str, endpoint: Option<String>) -> Result<(), BucketErro
             .and_then(|uri| uri.into_parts().scheme);
         Url::parse(text).is_ok() && scheme.is_some_and(|s| matches!(s.as_str(), "http" | "https"))
     };
-    match endpoint.iter().all(is_valid) {
-        true => Ok(()),
-        false => Err(BucketError::new(
+    if endpoint.iter().all(is_valid) {
+        Ok(())
+    } else {
+        Err(BucketError::new(
             format!("{name} is not an address"),
             "write it as https://HOST or http://HOST:PORT",
-        )),
+        ))
     }
 }
 

@@ -104,9 +104,10 @@ impl Problem {
             return problem;
         }
         if error.is_timeout() {
-            text = match error.is_connect() {
-                true => "it does not accept a connection".to_owned(),
-                false => "it does not answer".to_owned(),
+            text = if error.is_connect() {
+                "it does not accept a connection".to_owned()
+            } else {
+                "it does not answer".to_owned()
             };
         }
         let is_refused_by_proxy = text.contains("proxy authorization required");
@@ -114,9 +115,10 @@ impl Problem {
             Some((name, _)) if is_refused_by_proxy => Some(proxy_login_hint(&name)),
             Some((name, address)) if error.is_connect() => {
                 text = format!("through the proxy in {name}: {text}");
-                Some(match address.starts_with("socks") {
-                    true => format!("SOCKS is not supported: set {name} to an HTTP proxy"),
-                    false => format!("check {name}, or add the host to no_proxy"),
+                Some(if address.starts_with("socks") {
+                    format!("SOCKS is not supported: set {name} to an HTTP proxy")
+                } else {
+                    format!("check {name}, or add the host to no_proxy")
                 })
             }
             None if error.is_connect() => Some(

@@ -231,9 +231,10 @@ impl ServerCertVerifier for Trust {
                 key.verify_signature(*algorithm, message, signed.signature())
                     .is_ok()
             });
-        match is_valid {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(Refusal::NOT_OWNED.into()),
+        if is_valid {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(Refusal::NOT_OWNED.into())
         }
     }
 

@@ -77,9 +77,10 @@ impl Retries {
     /// The error for a problem with a signed address.
     pub(super) fn store_error(&mut self, error: SignedError) -> ClientError {
         let before = self.obstacle.take().map_or(0, |(_, count)| count);
-        match error.is_busy {
-            true => self.problem = Some(error.text.clone()),
-            false => self.obstacle = Some((error.text.clone(), before + 1)),
+        if error.is_busy {
+            self.problem = Some(error.text.clone());
+        } else {
+            self.obstacle = Some((error.text.clone(), before + 1));
         }
         ClientError::Failed {
             reason: error.text,

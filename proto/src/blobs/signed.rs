@@ -98,9 +98,10 @@ impl SignedClient {
             .header("x-ms-blob-type", "BlockBlob") // Azure needs it, others ignore it
             .body(piece);
         let response = send(address, request, timeout * (failures.min(9) + 1)).await?;
-        match response.status().is_success() {
-            true => Ok(()),
-            false => Err(refusal(address, response).await),
+        if response.status().is_success() {
+            Ok(())
+        } else {
+            Err(refusal(address, response).await)
         }
     }
 
@@ -128,9 +129,10 @@ impl SignedClient {
             let is_s3 = address
                 .query_pairs()
                 .any(|(name, _)| name == "X-Amz-Signature");
-            let builder = match is_s3 {
-                true => bonfire_web::builder_with(s3_trust().map_err(|e| e.to_string())?),
-                false => bonfire_web::builder(),
+            let builder = if is_s3 {
+                bonfire_web::builder_with(s3_trust().map_err(|e| e.to_string())?)
+            } else {
+                bonfire_web::builder()
             };
             builder
                 .and_then(bonfire_web::build)

@@ -54,9 +54,10 @@ impl Fleet {
             data,
             ..Passage::default()
         }));
-        let mut incoming = match is_worker {
-            true => own.call(own.worker().answer(outgoing)).await?,
-            false => own.call(own.control().attach(outgoing)).await?,
+        let mut incoming = if is_worker {
+            own.call(own.worker().answer(outgoing)).await?
+        } else {
+            own.call(own.control().attach(outgoing)).await?
         };
         tokio::spawn(async move {
             while let Ok(Some(message)) = incoming.message().await {

@@ -164,9 +164,10 @@ impl Fleet {
                 reply => Ok(reply?.map(|reply| Some(Changed::from(reply)))),
             }
         };
-        match is_repeatable {
-            true => self.call_with_retries(send).await,
-            false => self.call(send()).await,
+        if is_repeatable {
+            self.call_with_retries(send).await
+        } else {
+            self.call(send()).await
         }
     }
 

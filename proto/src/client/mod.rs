@@ -113,9 +113,10 @@ pub async fn reconnect(addresses: &[String], token: &Token) -> Result<Fleet, Cli
     let reasons: Vec<String> = failures.iter().map(describe).collect();
     Err(ClientError::Unreachable {
         address: addresses.first().cloned().unwrap_or_default(),
-        reason: match reasons.is_empty() {
-            true => "no address was given".to_owned(),
-            false => reasons.join("; "),
+        reason: if reasons.is_empty() {
+            "no address was given".to_owned()
+        } else {
+            reasons.join("; ")
         },
         cause: failures.values().filter_map(|(_, cause)| *cause).max(),
     })

@@ -200,9 +200,10 @@ impl TryFrom<pb::meet::Peer> for Peer {
 
 pub(super) fn stop(m: pb::Stop) -> Result<Order, WireError> {
     let id = attempt_id("stop.attempt", m.attempt)?;
-    Ok(match m.after_failure {
-        true => Order::StopAfterFailure { id },
-        false => Order::Stop { id, save: m.save },
+    Ok(if m.after_failure {
+        Order::StopAfterFailure { id }
+    } else {
+        Order::Stop { id, save: m.save }
     })
 }
 

@@ -37,10 +37,10 @@ pub fn synchronize<M: Module>(model: M, group: &mut Group) -> Result<M> {
             let mut first = own.clone();
             self.result = self.group.broadcast(&mut first);
             // Equal weights stay as they are, since they may have more than 32 bits.
-            match first == own {
-                true => param,
-                false => param
-                    .map(|old| tensor_like(&old, &first).set_require_grad(old.is_require_grad())),
+            if first == own {
+                param
+            } else {
+                param.map(|old| tensor_like(&old, &first).set_require_grad(old.is_require_grad()))
             }
         }
     }
@@ -157,9 +157,10 @@ impl ModuleVisitor for Unpack<'_> {
 }
 
 fn packed_length<const D: usize>(param: &Param<Tensor<D>>) -> usize {
-    match param.is_require_grad() {
-        true => 1 + param.lazy_shape().num_elements(),
-        false => 0,
+    if param.is_require_grad() {
+        1 + param.lazy_shape().num_elements()
+    } else {
+        0
     }
 }
 

@@ -196,9 +196,10 @@ impl ControlTask {
     async fn open(&self) -> Result<(SessionSender, SessionReceiver), ClientError> {
         let had_connection = self.upstream_sender.borrow().is_some();
         let addresses = self.addresses.current();
-        let fleet = match had_connection {
-            true => client::reconnect(&addresses, &self.token).await?,
-            false => client::connect(&addresses, &self.token).await?,
+        let fleet = if had_connection {
+            client::reconnect(&addresses, &self.token).await?
+        } else {
+            client::connect(&addresses, &self.token).await?
         };
         let status = self
             .status

@@ -169,9 +169,10 @@ impl Outputs {
             (filler, is_empty)
         };
         let (filler, is_empty) = blocking(look).await;
-        let (permits, report) = match is_empty || acknowledged.await.is_err() {
-            true => (Permits::none(), Report::default()),
-            false => self.settle(&mut folder).await,
+        let (permits, report) = if is_empty || acknowledged.await.is_err() {
+            (Permits::none(), Report::default())
+        } else {
+            self.settle(&mut folder).await
         };
         // Guests may only be told to end after this attempt's end is reported, so that report cannot wait for them.
         let has_guests = folder.has_guests();

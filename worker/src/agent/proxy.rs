@@ -344,30 +344,25 @@ async fn respond(
     }
     let logs_metrics = request.method() == Method::POST
         && (path.ends_with("/runs/log-metric") || path.ends_with("/runs/log-batch"));
-    let response = match logs_metrics {
-        false => coordinator.blobs.forward(request, &path).await,
-        true => {
-            let (parts, body) = request.into_parts();
-            let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else {
-                let message =
-                    format!("the request is incomplete or has more than {BODY_BYTES_MAX} bytes");
-                return error_response(
-                    StatusCode::BAD_REQUEST,
-                    "INVALID_PARAMETER_VALUE",
-                    &message,
-                );
-            };
-            let body = body.to_bytes();
-            let request = Request::from_parts(parts, Full::new(body.clone()));
-            let response = coordinator.blobs.forward(request, &path).await;
-            if response
-                .as_ref()
-                .is_ok_and(|response| response.status().is_success())
-            {
-                copy_metrics(&body, &run, clients, &secret);
-            }
-            response
+    let response = if logs_metrics {
+        let (parts, body) = request.into_parts();
+        let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else {
+            let message =
+                format!("the request is incomplete or has more than {BODY_BYTES_MAX} bytes");
+            return error_response(StatusCode::BAD_REQUEST, "INVALID_PARAMETER_VALUE", &message);
+        };
+        let body = body.to_bytes();
+        let request = Request::from_parts(parts, Full::new(body.clone()));
+        let response = coordinator.blobs.forward(request, &path).await;
+        if response
+            .as_ref()
+            .is_ok_and(|response| response.status().is_success())
+        {
+            copy_metrics(&body, &run, clients, &secret);
         }
+        response
+    } else {
+        coordinator.blobs.forward(request, &path).await
     };
     match response {
         Ok(response) => response.map(|body| body.map_err(io::Error::other).boxed_unsync()),

@@ -133,9 +133,10 @@ impl SlotSupervisors {
             return vec![];
         };
         let hand_backs = supervisor.hand_backs;
-        let log_prefix = match order.members.is_empty() {
-            true => String::new(),
-            false => format!("[{}] ", id.attempt.member()),
+        let log_prefix = if order.members.is_empty() {
+            String::new()
+        } else {
+            format!("[{}] ", id.attempt.member())
         };
         let index = supervisor.attempts.len();
         supervisor
@@ -180,9 +181,10 @@ impl SlotSupervisors {
         let task = tokio::spawn(async move {
             let load = async {
                 // First, because the image may be a large download.
-                let engine = match spec.has_image() {
-                    true => Some(allow_start(|| health.engine(), &reports, id, hand_backs).await?),
-                    false => None,
+                let engine = if spec.has_image() {
+                    Some(allow_start(|| health.engine(), &reports, id, hand_backs).await?)
+                } else {
+                    None
                 };
                 let load = loader
                     .rights

@@ -77,9 +77,10 @@ impl UnsentFile {
         let bytes = postcard::to_extend(unsent, self.header.0.to_vec());
         let part = self.path.with_extension("part");
         fs::write(&part, bytes.map_err(io::Error::other)?)?;
-        match syncs_all {
-            true => nix::unistd::syncfs(File::open(&part)?)?,
-            false => File::open(&part)?.sync_all()?,
+        if syncs_all {
+            nix::unistd::syncfs(File::open(&part)?)?;
+        } else {
+            File::open(&part)?.sync_all()?;
         }
         fs::rename(part, &self.path)?;
         File::open(self.path.with_file_name("."))?.sync_all()

@@ -26,9 +26,10 @@ impl BlobSocket {
     ) -> io::Result<()> {
         let mut stream = self.send(BlobRequest::Read { blob, range })?;
         let bytes = read_response(&mut stream, &|_| Ok(()))?;
-        match io::copy(&mut stream.take(bytes), to)? == bytes {
-            true => Ok(()),
-            false => Err(io::ErrorKind::UnexpectedEof.into()),
+        if io::copy(&mut stream.take(bytes), to)? == bytes {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::UnexpectedEof.into())
         }
     }
 

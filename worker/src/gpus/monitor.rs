@@ -223,9 +223,10 @@ fn read(gpu: &Gpu) -> Result<Reading, String> {
     let devices = Path::new("/sys/bus/pci/devices");
     // The partitions of a GPU are further functions in its address, and have no folder.
     let whole = address.rsplit_once('.').map_or("", |(whole, _)| whole);
-    match devices.exists() && !devices.join(format!("{whole}.0")).exists() {
-        true => Err("the kernel no longer lists it".to_owned()),
-        false => Ok(read_amd(&devices.join(address))),
+    if devices.exists() && !devices.join(format!("{whole}.0")).exists() {
+        Err("the kernel no longer lists it".to_owned())
+    } else {
+        Ok(read_amd(&devices.join(address)))
     }
 }
 

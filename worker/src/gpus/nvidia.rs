@@ -149,9 +149,10 @@ pub(super) fn read(gpu: &Gpu) -> Result<Reading, String> {
     let was_listed = gpu.card.is_some() || gpu.was_lost;
     library::reload_if_replaced();
     let Some(nvml) = open()? else {
-        return match was_listed {
-            true => Err("NVIDIA's library can no longer be loaded".to_owned()),
-            false => Ok(Reading::default()),
+        return if was_listed {
+            Err("NVIDIA's library can no longer be loaded".to_owned())
+        } else {
+            Ok(Reading::default())
         };
     };
     let read =

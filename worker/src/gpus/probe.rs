@@ -36,9 +36,10 @@ impl Probe {
     /// The GPUs that Vulkan has.
     pub async fn vulkan(&self) -> &[VulkanGpu] {
         let list = || async {
-            match HAS_GPU {
-                true => GpuTask::ListVulkan.run(&[]).await.unwrap_or_default(),
-                false => Vec::new(),
+            if HAS_GPU {
+                GpuTask::ListVulkan.run(&[]).await.unwrap_or_default()
+            } else {
+                Vec::new()
             }
         };
         self.vulkan.get_or_init(list).await

@@ -117,8 +117,9 @@ impl Account {
 /// The kernel takes them away with root's id, unless the worker's secure bits say otherwise.
 fn check_no_capabilities() -> io::Result<()> {
     let status = fs::read_to_string(format!("/proc/{}/status", unistd::gettid()))?;
-    match status.contains("CapEff:\t0000000000000000") {
-        true => Ok(()),
-        false => Err(io::Error::other("it would keep the worker's capabilities")),
+    if status.contains("CapEff:\t0000000000000000") {
+        Ok(())
+    } else {
+        Err(io::Error::other("it would keep the worker's capabilities"))
     }
 }

@@ -56,9 +56,10 @@ impl Notes {
                 ("oom_kill", kills) => notes.has_oom_kill = Some(kills > earlier_kills),
                 ("ended", Some(code)) => {
                     is_by_signal |= code == 128 + libc::SIGTERM && !reports_sigterm;
-                    notes.status = Some(ExitStatus::from_raw(match is_by_signal && code > 128 {
-                        true => code - 128,
-                        false => code << 8,
+                    notes.status = Some(ExitStatus::from_raw(if is_by_signal && code > 128 {
+                        code - 128
+                    } else {
+                        code << 8
                     }));
                 }
                 // Any other line is a message of the shell, such as "Terminated".

@@ -212,13 +212,13 @@ fn keep_columns_of(
         let text =
             format!("the newest rows have no column {missing:?}, which the served version reads");
         let shared = data.join.iter().filter(|view| views.contains(view));
-        let hint = match shared.eq(&views) {
-            true => "add it again, or list the columns in data.features and apply the deployment"
-                .to_owned(),
-            false => format!(
+        let hint = if shared.eq(&views) {
+            "add it again, or list the columns in data.features and apply the deployment".to_owned()
+        } else {
+            format!(
                 "the order of data.join decides the names of features: list its views as before ({}), and apply the deployment",
                 views.join(", ")
-            ),
+            )
         };
         return Err(Error::invalid(text).hint(hint));
     }

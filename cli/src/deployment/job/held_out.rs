@@ -112,9 +112,10 @@ pub(super) async fn split(
         Ok::<_, Error>((name, rows))
     };
     Ok(Ok(Split {
-        held_out_of_served: match of_served.version == all.version {
-            true => None,
-            false => Some(store(".served.held-out", of_served, &others).await?),
+        held_out_of_served: if of_served.version == all.version {
+            None
+        } else {
+            Some(store(".served.held-out", of_served, &others).await?)
         },
         held_out: store(".held-out", all, &others).await?,
         training: store(".training", all, &held_out).await?,

@@ -119,9 +119,10 @@ fn lines(columns: &[Column]) -> String {
         let width = column.width();
         for (line, cell) in lines.iter_mut().zip(&column.cells) {
             let padding = " ".repeat(width - cell.chars().count());
-            line.push_str(&match column.is_number {
-                true => format!(" {padding}{cell} "),
-                false => format!(" {cell}{padding} "),
+            line.push_str(&if column.is_number {
+                format!(" {padding}{cell} ")
+            } else {
+                format!(" {cell}{padding} ")
             });
         }
     }

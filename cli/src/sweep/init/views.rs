@@ -35,9 +35,10 @@ pub(super) fn link(files: &[PathBuf], work: &Path) -> io::Result<Option<Vec<OsSt
     let flags = if is_root { "-m" } else { "-rm" };
     let mut words = Vec::from(["unshare", flags, "sh", "-c", MOUNT, "sh"].map(OsString::from));
     for (mount, root) in &roots {
-        match root.is_dir() {
-            true => fs::create_dir(view(*mount))?,
-            false => fs::write(view(*mount), "")?,
+        if root.is_dir() {
+            fs::create_dir(view(*mount))?;
+        } else {
+            fs::write(view(*mount), "")?;
         }
         words.extend([root.into(), view(*mount).into()]);
     }

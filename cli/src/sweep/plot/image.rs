@@ -72,9 +72,10 @@ fn draw(chart: &Chart, canvas: &mut dyn Canvas) {
     );
     // Named lines come first in the list and are drawn last, on top of the others.
     for (index, line) in chart.lines.iter().enumerate().rev() {
-        let (colour, width) = match line.name.is_empty() {
-            true => (FAINT, 1.0),
-            false => (COLOURS[index % COLOURS.len()], 2.0),
+        let (colour, width) = if line.name.is_empty() {
+            (FAINT, 1.0)
+        } else {
+            (COLOURS[index % COLOURS.len()], 2.0)
         };
         let points = line.points.iter().map(|point| (x(point.0), y(point.1)));
         let points: Vec<_> = points

@@ -20,9 +20,10 @@ pub fn draw(chart: &Chart) -> String {
     let colours = std::io::IsTerminal::is_terminal(&std::io::stdout());
     // Named lines come first in the list and are drawn last, on top of the others.
     for (index, line) in chart.lines.iter().enumerate().rev() {
-        let colour = match line.name.is_empty() {
-            true => 244,
-            false => COLOURS[index % COLOURS.len()],
+        let colour = if line.name.is_empty() {
+            244
+        } else {
+            COLOURS[index % COLOURS.len()]
         };
         let to_dots = |(x, y): &(f64, f64)| {
             let across = (x - xs.0) / (xs.1 - xs.0) * (2 * WIDTH - 1) as f64;
@@ -55,9 +56,10 @@ pub fn draw(chart: &Chart) -> String {
         out.push_str(&format!("{:>MARGIN$} │", label.unwrap_or_default()));
         for (dots, colour) in cells {
             let character = char::from_u32(0x2800 + u32::from(*dots)).unwrap_or(' ');
-            match colours && *dots != 0 {
-                true => out.push_str(&format!("\x1b[38;5;{colour}m{character}\x1b[0m")),
-                false => out.push(character),
+            if colours && *dots != 0 {
+                out.push_str(&format!("\x1b[38;5;{colour}m{character}\x1b[0m"));
+            } else {
+                out.push(character);
             }
         }
         out.push('\n');
@@ -79,9 +81,10 @@ pub fn draw(chart: &Chart) -> String {
         let last = line.points.iter().rev().find(|point| point.1.is_finite());
         let value = last.map_or_else(String::new, |point| number(point.1));
         let colour = COLOURS[index % COLOURS.len()];
-        let label = match colours {
-            true => format!("\x1b[38;5;{colour}m──\x1b[0m"),
-            false => "──".to_owned(),
+        let label = if colours {
+            format!("\x1b[38;5;{colour}m──\x1b[0m")
+        } else {
+            "──".to_owned()
         };
         out.push_str(&format!("{:>MARGIN$}  {label} {} {value}\n", "", line.name));
     }

@@ -135,12 +135,13 @@ pub(super) fn judge(
         },
         None => first.lacks(&format!("no value of {metric} was found"), "correct command, metrics or search.objective. A trial gets only the files and the variables that files and env name"),
     };
-    let checkpoint = match has_objective && first.values.is_empty() {
-        true => Skipped("there is no value"),
-        false => first.saves(
+    let checkpoint = if has_objective && first.values.is_empty() {
+        Skipped("there is no value")
+    } else {
+        first.saves(
             has_objective,
             "let the script save, and name its files in checkpoint.files",
-        ),
+        )
     };
     let continues = match (second, warned("begins-anew")) {
         (None, _) if !matches!(checkpoint, Passed(_)) => Skipped("there is no such checkpoint"),

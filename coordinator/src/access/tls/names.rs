@@ -30,9 +30,10 @@ impl Names {
     /// The configured names, the name of this machine, and the addresses on which the coordinator listens at present.
     pub(super) fn own(&self) -> BTreeSet<String> {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let addresses = match self.listen.is_unspecified() {
-            true => interface_addresses(),
-            false => vec![self.listen],
+        let addresses = if self.listen.is_unspecified() {
+            interface_addresses()
+        } else {
+            vec![self.listen]
         };
         let addresses = addresses.iter().map(IpAddr::to_string);
         let names = self.configured.iter().cloned().chain(addresses);

@@ -250,18 +250,14 @@ async fn trial_metrics(
     let read = context.app.read(move |view| {
         let cluster = view.cluster;
         let id = select::trial(cluster, &name)?;
-        let rest = match is_external(cluster, id.sweep) {
-            true => {
-                let mut reported = view::reported_values(cluster, id);
-                reported.retain(|point| {
-                    keys.is_empty() || keys.iter().any(|key| point["key"] == **key)
-                });
-                Rest::SinglePiece(encode(&reported)?)
-            }
-            false => {
-                let chain = chain(cluster, id);
-                Rest::Trial { name, chain, keys }
-            }
+        let rest = if is_external(cluster, id.sweep) {
+            let mut reported = view::reported_values(cluster, id);
+            reported
+                .retain(|point| keys.is_empty() || keys.iter().any(|key| point["key"] == **key));
+            Rest::SinglePiece(encode(&reported)?)
+        } else {
+            let chain = chain(cluster, id);
+            Rest::Trial { name, chain, keys }
         };
         Ok::<_, DocumentError>((rest, cluster.applied().0))
     });
@@ -316,15 +312,17 @@ async fn last_values(
     numbers: Range<u32>,
 ) -> Result<(Box<Cluster>, Bytes), DocumentError> {
     let ids = numbers.map(|number| TrialId { sweep, number });
-    let chains: Vec<Chain> = match is_external(&cluster, sweep) {
-        true => ids.map(|id| vec![(id, None)]).collect(),
-        false => ids.map(|id| chain(&cluster, id)).collect(),
+    let chains: Vec<Chain> = if is_external(&cluster, sweep) {
+        ids.map(|id| vec![(id, None)]).collect()
+    } else {
+        ids.map(|id| chain(&cluster, id)).collect()
     };
     // Forks can have the same ancestors, so each trial is only looked up once.
     let trials: BTreeSet<TrialId> = chains.iter().flatten().map(|(id, _)| *id).collect();
-    let found = match is_external(&cluster, sweep) {
-        true => Vec::new(),
-        false => find(context, trials.iter().copied().collect()).await?,
+    let found = if is_external(&cluster, sweep) {
+        Vec::new()
+    } else {
+        find(context, trials.iter().copied().collect()).await?
     };
     let series: BTreeMap<TrialId, Series> = trials.into_iter().zip(found).collect();
     let series_of = move |id: &TrialId| series.get(id).cloned().unwrap_or_default();
@@ -333,26 +331,23 @@ async fn last_values(
         let mut entries = Vec::with_capacity(chains.len());
         for chain in chains {
             let id = chain[0].0;
-            let metrics = match is_external(&cluster, sweep) {
-                true => {
-                    let reported = view::reported_values(&cluster, id);
-                    let pair = |p: &serde_json::Value| {
-                        Some((p["key"].as_str()?.to_owned(), p["value"].clone()))
-                    };
-                    json!(
-                        reported
-                            .last()
-                            .and_then(pair)
-                            .into_iter()
-                            .collect::<serde_json::Map<_, _>>()
-                    )
-                }
-                false => {
-                    let chain = chain
+            let metrics = if is_external(&cluster, sweep) {
+                let reported = view::reported_values(&cluster, id);
+                let pair = |p: &serde_json::Value| {
+                    Some((p["key"].as_str()?.to_owned(), p["value"].clone()))
+                };
+                json!(
+                    reported
+                        .last()
+                        .and_then(pair)
                         .into_iter()
-                        .map(|(id, last_step)| (series_of(&id), last_step));
-                    json!(Points::open(chain).map_err(failed)?.last_values())
-                }
+                        .collect::<serde_json::Map<_, _>>()
+                )
+            } else {
+                let chain = chain
+                    .into_iter()
+                    .map(|(id, last_step)| (series_of(&id), last_step));
+                json!(Points::open(chain).map_err(failed)?.last_values())
             };
             entries.push(json!({ "trial": format!("{name}/{}", id.number), "metrics": metrics }));
         }

@@ -29,9 +29,10 @@ impl Readiness {
             return;
         }
         self.is_ready = is_ready;
-        let status = match is_ready {
-            true => ServingStatus::Serving,
-            false => ServingStatus::NotServing,
+        let status = if is_ready {
+            ServingStatus::Serving
+        } else {
+            ServingStatus::NotServing
         };
         for service in [
             "",

@@ -148,9 +148,10 @@ pub(super) async fn upload_blob(
         return invalid_digest();
     };
     let stored = receive(&state, digest, &query, &headers, body).await;
-    match !stored.status().is_success() || state.copy_to_majority(digest).await {
-        true => stored,
-        false => no_majority(),
+    if !stored.status().is_success() || state.copy_to_majority(digest).await {
+        stored
+    } else {
+        no_majority()
     }
 }
 

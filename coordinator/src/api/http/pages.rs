@@ -86,9 +86,10 @@ pub(super) fn routes() -> Router<Context> {
 }
 
 fn page(content_type: &'static str, content: impl IntoResponse, may_be_kept: bool) -> Response {
-    let caching = match may_be_kept {
-        true => "max-age=31536000, immutable",
-        false => "no-cache",
+    let caching = if may_be_kept {
+        "max-age=31536000, immutable"
+    } else {
+        "no-cache"
     };
     let headers = [
         (

@@ -70,9 +70,10 @@ async fn list(
     let search = Search {
         filter: query.filter,
         order: query.order.into_iter().collect(),
-        stages: match query.deleted {
-            true => LifecycleStage::Deleted,
-            false => LifecycleStage::Active,
+        stages: if query.deleted {
+            LifecycleStage::Deleted
+        } else {
+            LifecycleStage::Active
         },
         limit: Some(query.limit.unwrap_or(PAGE_RUNS)),
         page: query.offset.to_string(),

@@ -53,9 +53,10 @@ pub(super) fn fault_response(store: &Store, fault: &StoreFault) -> Response {
     }
     let text = fault.to_string();
     store.report(&text);
-    let code = match store.is_temporary(fault) {
-        true => StatusCode::SERVICE_UNAVAILABLE,
-        false => StatusCode::INTERNAL_SERVER_ERROR,
+    let code = if store.is_temporary(fault) {
+        StatusCode::SERVICE_UNAVAILABLE
+    } else {
+        StatusCode::INTERNAL_SERVER_ERROR
     };
     // The response to `HEAD` has no body.
     let problem = [(PROBLEM_HEADER, header_text(&text))];
@@ -195,14 +196,14 @@ async fn download(
     let digest = Digest::parse(&digest).ok_or_else(invalid_digest)?;
     let failed = |fault: StoreFault| fault_response(&store, &fault);
     note_problem(&store, &headers);
-    let found = match method == Method::HEAD {
-        true if is_deleting(&context, digest).await => None,
+    let found = if method != Method::HEAD {
+        find_anywhere(&store, digest).await.map_err(failed)?
+    } else if is_deleting(&context, digest).await {
+        None
+    } else {
         // `HEAD` must not find files of runs, because clients do not upload blobs that it finds.
-        true => {
-            let found = store.find_for_use(Area::Blobs, digest).await;
-            found.map_err(failed)?.map(|copy| (Area::Blobs, copy))
-        }
-        false => find_anywhere(&store, digest).await.map_err(failed)?,
+        let found = store.find_for_use(Area::Blobs, digest).await;
+        found.map_err(failed)?.map(|copy| (Area::Blobs, copy))
     };
     let Some((area, copy)) = found else {
         if method == Method::GET
@@ -219,9 +220,10 @@ async fn download(
     if method == Method::HEAD {
         return Ok(content_response(digest, copy.bytes, part, Body::empty()));
     }
-    let address = match headers.contains_key(DIRECT_HEADER) {
-        true => store.sign_download(area, copy, from / PIECE_BYTES).await,
-        false => Ok(None),
+    let address = if headers.contains_key(DIRECT_HEADER) {
+        store.sign_download(area, copy, from / PIECE_BYTES).await
+    } else {
+        Ok(None)
     };
     if let Some(address) = address.map_err(failed)? {
         let headers = [

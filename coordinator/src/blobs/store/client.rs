@@ -267,9 +267,10 @@ impl Client {
 fn kind_of(error: &str) -> FaultKind {
     // Deleting many objects reports errors with the status 200.
     let is_denied = REFUSALS.iter().any(|r| error.contains(r)) || error.contains("AccessDenied");
-    match is_denied {
-        true => FaultKind::Denied,
-        false => FaultKind::Unavailable,
+    if is_denied {
+        FaultKind::Denied
+    } else {
+        FaultKind::Unavailable
     }
 }
 

@@ -148,9 +148,10 @@ impl Lease {
                 references.sum::<usize>() > library.segments().len()
             });
             let has_blobs = has_blobs.await.map_err(StoreFault::unavailable)?;
-            return match has_blobs || self.client.initialized() {
-                true => Err(no_marker(&record.address)),
-                false => Ok(None),
+            return if has_blobs || self.client.initialized() {
+                Err(no_marker(&record.address))
+            } else {
+                Ok(None)
             };
         };
         marker.check_owner(&record)?;

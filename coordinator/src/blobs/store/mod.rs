@@ -99,9 +99,10 @@ impl Store {
     pub(crate) async fn lead(parts: LeaseParts, is_in_group: bool) -> Result<Store, StoreFault> {
         let lease = Lease::new(parts);
         if lease.parts.attachment.client.is_some() {
-            let timeout = match is_in_group {
-                true => TAKE_OVER_TIMEOUT,
-                false => Duration::MAX,
+            let timeout = if is_in_group {
+                TAKE_OVER_TIMEOUT
+            } else {
+                Duration::MAX
             };
             match tokio::time::timeout(timeout, lease.client()).await {
                 Ok(Err(fault)) if fault.kind == FaultKind::NotOurs => return Err(fault),

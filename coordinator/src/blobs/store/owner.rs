@@ -341,9 +341,10 @@ impl Attachment {
             tracing::info!("the last coordinator of the store was not shut down: waiting {seconds} s to see that it has ended");
             (marker.clone(), Instant::now())
         });
-        match marker.is_renewed_since(first) {
-            true => Err(still_runs(&self.record().address)),
-            false => Ok(since.elapsed() >= SILENCE),
+        if marker.is_renewed_since(first) {
+            Err(still_runs(&self.record().address))
+        } else {
+            Ok(since.elapsed() >= SILENCE)
         }
     }
 

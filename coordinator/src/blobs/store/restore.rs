@@ -154,9 +154,10 @@ pub(crate) async fn restore_store(
     let mut done = 0;
     let copy = |name| copy_patiently(source.clone(), store.clone(), name);
     let count = |((area, digest), is_copied)| {
-        match is_copied {
-            true => restored.copied += 1,
-            false => restored.missing.insert(area, digest),
+        if is_copied {
+            restored.copied += 1;
+        } else {
+            restored.missing.insert(area, digest);
         }
         done += 1;
         progress("copying files to the store", done, total);

@@ -90,9 +90,10 @@ impl Traffic {
         let (sound, doubtful): (Vec<&Replica>, Vec<&Replica>) = others
             .partition(|one| reports(&one.address) && !self.avoided.contains_key(&one.address));
         // A server in doubt is better than none, but no better than one that has the request already.
-        let choice = match sound.is_empty() && open().next().is_none() {
-            true => doubtful,
-            false => sound,
+        let choice = if sound.is_empty() && open().next().is_none() {
+            doubtful
+        } else {
+            sound
         };
         let chosen = choice[self.turn.checked_rem(choice.len())?].clone();
         self.turn = self.turn.wrapping_add(1);

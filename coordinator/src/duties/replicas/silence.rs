@@ -21,9 +21,10 @@ pub(super) struct Silences {
 impl Silences {
     /// Records a report. A server that `leaves` may take its time.
     pub(super) fn hear(&mut self, attempt: AttemptId, leaves: bool) {
-        match leaves {
-            true => self.ms.remove(&attempt),
-            false => self.ms.insert(attempt, 0),
+        if leaves {
+            self.ms.remove(&attempt);
+        } else {
+            self.ms.insert(attempt, 0);
         };
     }
 

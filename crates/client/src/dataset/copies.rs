@@ -49,9 +49,10 @@ impl Equality {
             most.max(column.nulls as f64) / rows
         };
         let features = feature_columns(data, &dataset.columns).into_iter();
-        match rows * features.map(agreement).product::<f64>() < COINCIDENCE_MAX {
-            true => Equality::Rare,
-            false => Equality::Common,
+        if rows * features.map(agreement).product::<f64>() < COINCIDENCE_MAX {
+            Equality::Rare
+        } else {
+            Equality::Common
         }
     }
 }

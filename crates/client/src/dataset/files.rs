@@ -33,9 +33,10 @@ pub async fn fetch(client: &Client, dataset: &DatasetManifest, folder: &Path) ->
     }
     each_file(client, dataset, "reading", async |digest| {
         let path = path(folder, &digest);
-        match path.exists() {
-            true => Ok(()),
-            false => fetch_file(client, digest, &path).await,
+        if path.exists() {
+            Ok(())
+        } else {
+            fetch_file(client, digest, &path).await
         }
     })
     .await
@@ -72,14 +73,15 @@ pub fn total_bytes(dataset: &DatasetManifest) -> u64 {
 /// As [`fetch`].
 pub async fn fetch_file(client: &Client, digest: Digest, to: &Path) -> Result<(), Error> {
     let fetched = client.fleet.blobs().get_file(digest, to).await;
-    fetched
-        .map(drop)
-        .map_err(|error| match is_unreachable(&error) {
-            true => Error::from(error),
-            false => Error::failed(error.to_string())
+    fetched.map(drop).map_err(|error| {
+        if is_unreachable(&error) {
+            Error::from(error)
+        } else {
+            Error::failed(error.to_string())
                 .context(format!("file {}", digest.short()))
-                .hint("upload the rows again with bonfire dataset add"),
-        })
+                .hint("upload the rows again with bonfire dataset add")
+        }
+    })
 }
 
 /// The path of a file after [`fetch`].

@@ -175,12 +175,13 @@ async fn post(url: &str, key: Option<String>, event: &Value) -> Result<(), Error
     let request = request.header(header::CONTENT_TYPE, "application/json");
     let response = request.body(event.to_string()).send().await;
     let response = response.map_err(|e| Error::unreachable(format!("{url}: {}", reason(&e))))?;
-    match response.status().is_success() {
-        true => Ok(()),
-        false => Err(Error::failed(format!(
+    if response.status().is_success() {
+        Ok(())
+    } else {
+        Err(Error::failed(format!(
             "{url} answered {}",
             response.status()
-        ))),
+        )))
     }
 }
 

@@ -353,12 +353,11 @@ impl WindowAggregate<Moments, Option<f64>> for Deviation {
         if let Some(x) = context.get::<Option<f64>>(0)? {
             let (count, mean, squares) = *moments;
             let count = count - 1.0;
-            *moments = match count > 0.0 {
-                true => {
-                    let before = mean - (x - mean) / count;
-                    (count, before, squares - (x - mean) * (x - before))
-                }
-                false => (0.0, 0.0, 0.0),
+            *moments = if count > 0.0 {
+                let before = mean - (x - mean) / count;
+                (count, before, squares - (x - mean) * (x - before))
+            } else {
+                (0.0, 0.0, 0.0)
             };
         }
         Ok(())

@@ -80,14 +80,13 @@ pub async fn import(
             !stop.is_cancelled()
         })
     };
-    let mut imported =
-        FleetStore::run(client, run)
-            .await
-            .map_err(|failure| match journals.has_progress() {
-                true => failure
-                    .hint("the same command goes on with the files that are not uploaded yet"),
-                false => failure,
-            })?;
+    let mut imported = FleetStore::run(client, run).await.map_err(|failure| {
+        if journals.has_progress() {
+            failure.hint("the same command goes on with the files that are not uploaded yet")
+        } else {
+            failure
+        }
+    })?;
     for warning in &imported.warnings {
         client.reporter.warn(&text::visible(warning));
     }
@@ -220,14 +219,15 @@ pub async fn export(client: &Client, tree: &FileTree, to: &Path) -> Result<(), E
         Ok::<(), DataError>(())
     })
     .await?;
-    let moved = match is_empty {
-        true => unfinished.read_dir().and_then(|mut entries| {
+    let moved = if is_empty {
+        unfinished.read_dir().and_then(|mut entries| {
             entries.try_for_each(|entry| {
                 let entry = entry?;
                 std::fs::rename(entry.path(), to.join(entry.file_name()))
             })
-        }),
-        false => std::fs::rename(&unfinished, &to),
+        })
+    } else {
+        std::fs::rename(&unfinished, &to)
     };
     moved.map_err(cannot_write(&to))
 }

@@ -105,12 +105,13 @@ impl Texts<'_> {
             unknown,
         } = sample.count_texts(column, &tokenizer)?;
         let texts = |count: u64| {
-            let count = match seen < rows {
-                true => format!(
+            let count = if seen < rows {
+                format!(
                     "about {}",
                     (count as f64 / seen as f64 * rows as f64).round()
-                ),
-                false => count.to_string(),
+                )
+            } else {
+                count.to_string()
             };
             format!("{count} of {rows} texts in {column:?}")
         };

@@ -23,17 +23,18 @@ pub(super) fn check(file: &SpecFile) -> Result<(), Error> {
         if source.text.contains("://") || is_registered(source, file.folder()) || path.exists() {
             return None;
         }
-        let message = match source.text.contains(['*', '?']) {
-            true => "cannot be a pattern: name the folder, and choose the files in the program"
-                .to_owned(),
-            false => format!("there is no folder or file {}", path.display()),
+        let message = if source.text.contains(['*', '?']) {
+            "cannot be a pattern: name the folder, and choose the files in the program".to_owned()
+        } else {
+            format!("there is no folder or file {}", path.display())
         };
         Some(Problem::at_path(source.key(), message))
     };
     let problems: Vec<Problem> = file.spec.file_sources().filter_map(problem).collect();
-    match problems.is_empty() {
-        true => Ok(()),
-        false => Err(file.problems(problems)),
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(file.problems(problems))
     }
 }
 

@@ -208,9 +208,10 @@ impl Files {
                 .map_err(|e| format!("cannot read the files: {e}"))?;
             let inner = file.path().strip_prefix(top).unwrap_or(file.path());
             let inner = inner.strip_prefix("./").unwrap_or(inner);
-            let path = match inner.as_os_str().is_empty() {
-                true => target.clone(),
-                false => target.join(inner),
+            let path = if inner.as_os_str().is_empty() {
+                target.clone()
+            } else {
+                target.join(inner)
             };
             self.all
                 .insert(path, (file.path().to_owned(), metadata.len()));
@@ -228,16 +229,17 @@ impl Files {
         if bytes <= BYTES_MAX && self.all.len() <= FILES_MAX {
             return Ok(());
         }
-        let excess = match bytes > BYTES_MAX {
-            true => format!(
+        let excess = if bytes > BYTES_MAX {
+            format!(
                 "{}, but at most {} can be uploaded",
                 text::bytes(bytes),
                 text::bytes(BYTES_MAX)
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "{} files, but at most {FILES_MAX} can be uploaded",
                 self.all.len()
-            ),
+            )
         };
         let largest: Vec<String> = self
             .largest()

@@ -93,9 +93,10 @@ async fn copies_note(
     let mut copies = Copies::new(found.training, equality);
     copies.add(found.validation);
     let (known, rows) = copies.found()?;
-    let within = match part == *dataset && valid_part.as_ref() == valid {
-        true => "",
-        false => "in a part of the data, ",
+    let within = if part == *dataset && valid_part.as_ref() == valid {
+        ""
+    } else {
+        "in a part of the data, "
     };
     let advice = match valid {
         Some(_) => "remove them from data.dataset or data.valid",

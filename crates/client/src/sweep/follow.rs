@@ -70,16 +70,18 @@ impl Followed<'_> {
     }
 
     fn path(&self) -> String {
-        match self.is_small() {
-            true => documents::sweep_path(self.sweep),
-            false => documents::summary_path(self.sweep),
+        if self.is_small() {
+            documents::sweep_path(self.sweep)
+        } else {
+            documents::summary_path(self.sweep)
         }
     }
 
     fn read(&mut self, json: &[u8]) -> Result<SweepProgress, Error> {
-        let mut progress = match self.is_small() {
-            true => SweepProgress::of(&documents::read::<SweepDocument>(json)?, self.limit),
-            false => SweepProgress::of_row(&documents::read::<SweepRow>(json)?),
+        let mut progress = if self.is_small() {
+            SweepProgress::of(&documents::read::<SweepDocument>(json)?, self.limit)
+        } else {
+            SweepProgress::of_row(&documents::read::<SweepRow>(json)?)
         };
         self.slots = self.slots.max(progress.count(TrialState::Running));
         progress.time_limit = self.time_limit;

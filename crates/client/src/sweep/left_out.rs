@@ -83,9 +83,10 @@ fn named_in(file: &Path) -> Option<Vec<PathBuf>> {
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
     let texts = lines.flat_map(|line| -> Vec<&str> {
-        match is_code {
-            true => line.split(['"', '\'']).skip(1).step_by(2).collect(),
-            false => words(line).filter(|word| !word.ends_with(':')).collect(),
+        if is_code {
+            line.split(['"', '\'']).skip(1).step_by(2).collect()
+        } else {
+            words(line).filter(|word| !word.ends_with(':')).collect()
         }
     });
     Some(texts.filter_map(relative_path).collect())

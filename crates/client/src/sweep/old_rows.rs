@@ -109,9 +109,10 @@ pub async fn why_held_back(
     let Some(times) = followed_by(client, name).await? else {
         return Ok(None);
     };
-    Ok(match is_earlier(rows, &newest) {
-        true => Some(format!("it has the rows of an earlier version of {name}")),
-        false => why_stale(path, rows, &newest, &times),
+    Ok(if is_earlier(rows, &newest) {
+        Some(format!("it has the rows of an earlier version of {name}"))
+    } else {
+        why_stale(path, rows, &newest, &times)
     })
 }
 
@@ -155,9 +156,12 @@ fn earlier_time<'a>(
     times: &[String],
 ) -> Option<&'a str> {
     let has_named = rows.columns.iter().any(|one| times.contains(&one.name));
-    let is_time = |column: &&Column| match has_named {
-        true => times.contains(&column.name),
-        false => Accepted::of(column, rows.rows).dates.is_some(),
+    let is_time = |column: &&Column| {
+        if has_named {
+            times.contains(&column.name)
+        } else {
+            Accepted::of(column, rows.rows).dates.is_some()
+        }
     };
     let known = newest.columns.iter().map(Column::deserialize);
     let known: Vec<Column> = known.filter_map(Result::ok).collect();

@@ -123,16 +123,16 @@ pub fn check(file: &SpecFile) -> Result<(), Error> {
 
 /// Why a path is not uploaded, and how to change that.
 fn why_and_how(file: &SpecFile, files: &Files, path: &Path) -> String {
-    let why = match files.is_listed(path) {
-        true if files
-            .private()
-            .iter()
-            .any(|private| path.starts_with(private)) =>
-        {
-            "it may have credentials"
-        }
-        true => ".gitignore excludes it",
-        false => "files does not list it",
+    let why = if !files.is_listed(path) {
+        "files does not list it"
+    } else if files
+        .private()
+        .iter()
+        .any(|private| path.starts_with(private))
+    {
+        "it may have credentials"
+    } else {
+        ".gitignore excludes it"
     };
     let folder = Path::new(".")
         .join(file.folder())

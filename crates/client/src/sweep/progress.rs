@@ -139,9 +139,10 @@ impl SweepProgress {
         let mut parts = Vec::new();
         if done > 0.0 && self.seconds > 0.0 {
             let per_minute = 60.0 * done / self.seconds;
-            parts.push(match per_minute >= 1.0 {
-                true => format!("{per_minute:.0}/min"),
-                false => format!("{:.1}/h", 60.0 * per_minute),
+            parts.push(if per_minute >= 1.0 {
+                format!("{per_minute:.0}/min")
+            } else {
+                format!("{:.1}/h", 60.0 * per_minute)
             });
         }
         parts.extend(self.time_left());

@@ -267,9 +267,10 @@ impl SpecFile {
             (!names.contains(&name.as_str())).then(|| Problem::at_path(path, message))
         };
         let problems: Vec<Problem> = needed.into_iter().filter_map(is_missing).collect();
-        match problems.is_empty() {
-            true => Ok(()),
-            false => Err(self.problems(problems)),
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(self.problems(problems))
         }
     }
 
@@ -320,9 +321,10 @@ impl SpecFile {
 
 /// The number of rows, and whether there may be more.
 pub fn rows_of(peeked: &Peek) -> Rows {
-    match peeked.is_all {
-        true => Rows::All(peeked.rows),
-        false => Rows::First(peeked.rows),
+    if peeked.is_all {
+        Rows::All(peeked.rows)
+    } else {
+        Rows::First(peeked.rows)
     }
 }
 

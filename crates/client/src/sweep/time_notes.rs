@@ -95,10 +95,11 @@ impl Times<'_> {
             (false, _) => String::new(),
         };
         let keep = self.keeping(name);
-        let keep = keep.map(|advice| match has_trend(name) {
-            true => format!(" To keep following the label's trend, {advice}."),
+        let keep = keep.map(|advice| if has_trend(name) {
+            format!(" To keep following the label's trend, {advice}.")
+        } else {
             // All new rows would get what is peculiar to the last few days.
-            false => " The time itself is then no feature; name it in data.features if the label depends on it, as with trends that differ by product.".to_owned(),
+            " The time itself is then no feature; name it in data.features if the label depends on it, as with trends that differ by product.".to_owned()
         });
         Some(format!(
             "column {name:?} has dates, but the rows are split at random. If the model is to predict later rows, validate it on the newest ones: set data.split: {{ by: time, column: {}{shares} }}.{}{remarks} After the search, bonfire trial refit best learns from the newest rows, too",
@@ -138,14 +139,16 @@ impl Times<'_> {
             return None;
         }
         let list = |names: &[String]| Vec::from_iter(names.iter().map(|n| quoted(n))).join(", ");
-        let others = match written.features.is_empty() {
-            true => quoted("*"),
-            false => list(&written.features),
+        let others = if written.features.is_empty() {
+            quoted("*")
+        } else {
+            list(&written.features)
         };
         // With a list of features, columns that no model can use are no longer left out by themselves.
-        let drop = match self.completed.drop == written.drop {
-            true => String::new(),
-            false => format!(" and data.drop: [{}]", list(&self.completed.drop)),
+        let drop = if self.completed.drop == written.drop {
+            String::new()
+        } else {
+            format!(" and data.drop: [{}]", list(&self.completed.drop))
         };
         Some(format!(
             "set data.features: [{others}, {}]{drop}",
@@ -189,9 +192,12 @@ impl Times<'_> {
     /// The first and the last date of a column, in days since 1970.
     fn days(&self, column: &Column) -> Option<(f64, f64)> {
         let accepted = Accepted::of(column, self.rows);
-        let day = |x: f64| match column.has_digit_dates() {
-            true => days_of_digits(x),
-            false => Some(x / accepted.date(86_400.0)),
+        let day = |x: f64| {
+            if column.has_digit_dates() {
+                days_of_digits(x)
+            } else {
+                Some(x / accepted.date(86_400.0))
+            }
         };
         day(column.min?).zip(day(column.max?))
     }
@@ -208,9 +214,10 @@ impl Times<'_> {
         if !data.date_columns().contains(name) || month(last) - month(first) < 11 {
             return None;
         }
-        let needed = match data.has_dates_version_2() {
-            true => ELEVEN_MONTHS_DAYS,
-            false => YEAR_DAYS,
+        let needed = if data.has_dates_version_2() {
+            ELEVEN_MONTHS_DAYS
+        } else {
+            YEAR_DAYS
         };
         let is_split = data.split.by == SplitBy::Time && data.split.column.as_ref() == Some(name);
         if last - first < YEAR_DAYS && !data.has_dates_version_2() {

@@ -40,9 +40,10 @@ impl Group {
             values.push(sums.values);
         }
         // The memory of the first sum is used for the result.
-        let mut total = match values.is_empty() {
-            true => vec![0.0; length],
-            false => values.remove(0),
+        let mut total = if values.is_empty() {
+            vec![0.0; length]
+        } else {
+            values.remove(0)
         };
         let scalars = self.reduce_into(tag, shards, &header, &mut total, &values)?;
         Ok(scalars.map(|scalars| Sums {
@@ -111,9 +112,12 @@ impl Group {
     fn slices(&self, length: usize) -> Vec<Range<usize>> {
         let members = self.size();
         let is_small = length * size_of::<f32>() < SINGLE_OWNER_BYTES;
-        let start = |member: usize| match is_small {
-            true => length * member.min(1),
-            false => length / members * member + (length % members).min(member),
+        let start = |member: usize| {
+            if is_small {
+                length * member.min(1)
+            } else {
+                length / members * member + (length % members).min(member)
+            }
         };
         (0..members).map(|i| start(i)..start(i + 1)).collect()
     }
@@ -173,15 +177,15 @@ impl Group {
             }
             outgoing.push(outgoing_to(to, &encoded, parts));
         }
-        let mut incoming: Vec<Incoming<'_>> = match owns_slice(self.rank) {
-            true => self
-                .others()
+        let mut incoming: Vec<Incoming<'_>> = if owns_slice(self.rank) {
+            self.others()
                 .map(|from| {
                     let buffer = self.receive_buffers.pop().unwrap_or_default();
                     Incoming::sums(from, tag, own_range.len()).with_buffer(buffer)
                 })
-                .collect(),
-            false => Vec::new(),
+                .collect()
+        } else {
+            Vec::new()
         };
         self.report_phase(Phase::Begins, tag);
         if self.test_probe.is_some() {

@@ -209,11 +209,12 @@ fn from_base64(text: &str) -> Result<Vec<u8>, String> {
 }
 
 fn check_size(bytes: u64) -> Result<(), String> {
-    match bytes > FILE_BYTES_MAX {
-        true => Err(format!(
+    if bytes > FILE_BYTES_MAX {
+        Err(format!(
             "the image is larger than {} MiB",
             FILE_BYTES_MAX >> 20
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

@@ -82,9 +82,10 @@ pub(super) fn set_image_size(
             "column {}: no list of numbers and no name of an image file, so it holds no images",
             plan.name
         );
-        return Err(match plan.forced {
-            true => DataError::types(path, problem),
-            false => DataError::source(path, problem),
+        return Err(if plan.forced {
+            DataError::types(path, problem)
+        } else {
+            DataError::source(path, problem)
         });
     };
     let size = if *has_byte_pixels {
@@ -114,9 +115,10 @@ pub(super) fn pixels(raw: &RawColumn, plan: &ColumnPlan) -> RowResult<ArrayRef> 
     let mut out = FixedSizeBinaryBuilder::new(i32::try_from(size).unwrap_or(i32::MAX));
     let mut image = Vec::with_capacity(size);
     let wrong_length = |row: usize, length: usize| {
-        let expected = match plan.is_for_model {
-            true => "the model needs",
-            false => "the first one has",
+        let expected = if plan.is_for_model {
+            "the model needs"
+        } else {
+            "the first one has"
         };
         let numbers = if length == 1 { "number" } else { "numbers" };
         let problem = format!("the image has {length} {numbers}, but {expected} {width}");
@@ -194,9 +196,10 @@ impl Images {
         match array.data_type() {
             DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
                 let has_byte_pixels = *item.data_type() == DataType::UInt8;
-                let pixel = match has_byte_pixels {
-                    true => DataType::UInt8,
-                    false => DataType::Float32,
+                let pixel = if has_byte_pixels {
+                    DataType::UInt8
+                } else {
+                    DataType::Float32
                 };
                 let item = Arc::new(Field::new("item", pixel, true));
                 let lists = cast_checked(array, &DataType::LargeList(item))?;

@@ -182,10 +182,11 @@ impl SchemaInference {
             }
         }
         source.note_other_images(plans.iter().any(super::ColumnPlan::is_encoded));
-        let decimal = match decimals.contains(&Decimal::Point) {
+        let decimal = if decimals.contains(&Decimal::Point) {
             // The numbers of a workbook become texts with decimal points.
-            true => (source.format() != Format::Workbook).then_some(Decimal::Point),
-            false => decimals.first().copied(),
+            (source.format() != Format::Workbook).then_some(Decimal::Point)
+        } else {
+            decimals.first().copied()
         };
         Ok(Schema {
             decimal,
@@ -216,10 +217,11 @@ impl SchemaInference {
         let mut columns = self.names.iter().zip(&self.columns);
         let has_images =
             |(_, c): (_, &ColumnProfile)| c.has_encoded_images || c.kind() == ColumnKind::Image;
-        let found = match source.format() == Format::Images || columns.clone().any(has_images) {
-            true => None,
-            false => columns
-                .find(|(name, c)| c.names_image_file && c.has_image_names() && options.uses(name)),
+        let found = if source.format() == Format::Images || columns.clone().any(has_images) {
+            None
+        } else {
+            columns
+                .find(|(name, c)| c.names_image_file && c.has_image_names() && options.uses(name))
         };
         named
             .or(found.map(|(name, _)| name))

@@ -162,9 +162,10 @@ impl ColumnPlanner<'_> {
         let null_values = self.options.reading.null_values.clone();
         ColumnPlan {
             name,
-            kind: forced.unwrap_or(match profile.is_prose() {
-                true => ColumnKind::Text,
-                false => ColumnKind::Categorical,
+            kind: forced.unwrap_or(if profile.is_prose() {
+                ColumnKind::Text
+            } else {
+                ColumnKind::Categorical
             }),
             width: 1,
             forced: forced.is_some(),
@@ -242,9 +243,10 @@ impl ColumnPlanner<'_> {
                 ));
             }
             (ColumnKind::Numeric, NumberFormat::Date(format), Some(example)) => {
-                let hint = match is_ambiguous {
-                    true => "; set data.day_first: true if the day comes first",
-                    false => "",
+                let hint = if is_ambiguous {
+                    "; set data.day_first: true if the day comes first"
+                } else {
+                    ""
                 };
                 note(format!(
                     "dates such as {:?} are read as {}, in seconds since 1970{hint}",

@@ -52,12 +52,13 @@ impl InvalidRows {
         row: usize,
         image: Result<Option<T>, String>,
     ) -> RowResult<Option<T>> {
-        image.or_else(|problem| match self.skips_images {
-            true => {
+        image.or_else(|problem| {
+            if self.skips_images {
                 self.images.insert(row, (plan.name.clone(), problem));
                 Ok(None)
+            } else {
+                Err((row, problem))
             }
-            false => Err((row, problem)),
         })
     }
 

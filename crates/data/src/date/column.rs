@@ -97,13 +97,14 @@ impl DateTexts {
             }
         }
         let had_offsets = training.offsets.iter().any(|name| name == column);
-        notes.extend(match had_offsets {
-            true => self.local.as_ref().map(|time| format!(
+        notes.extend(if had_offsets {
+            self.local.as_ref().map(|time| format!(
                 "times such as {time:?} have no offset and count as UTC, but the training rows have offsets; if these are local times, add theirs"
-            )),
-            false => self.shifted.as_ref().map(|time| format!(
+            ))
+        } else {
+            self.shifted.as_ref().map(|time| format!(
                 "times such as {time:?} are converted to UTC, but the column is not in data.offsets; if the training rows have local times without an offset, leave it out here, too"
-            )),
+            ))
         });
         let with_column = |note: String| format!("column {column:?}: {note}");
         notes.into_iter().map(with_column).collect()

@@ -264,13 +264,13 @@ fn pack_all(
     while let Some(file) = files.take_next()? {
         let mut earlier = known.take(&file.path)?;
         let is_same = |old: &Entry| {
-            let is_of_kind = match packer.is_in_place {
-                true => old.digest == in_place::pack_of(packer.source, &file).blob.digest,
+            let is_of_kind = if packer.is_in_place {
+                old.digest == in_place::pack_of(packer.source, &file).blob.digest
+            } else {
                 // An empty file has no pack that would show its kind.
-                false => old
-                    .packs
+                old.packs
                     .first()
-                    .map_or_else(|| old.digest == Digest::of(b""), |pack| !pack.is_in_place()),
+                    .map_or_else(|| old.digest == Digest::of(b""), |pack| !pack.is_in_place())
             };
             old.stamp == file.stamp
                 && old.file.bytes == file.bytes
@@ -281,12 +281,12 @@ fn pack_all(
             Some(same) => Step::Keep(earlier.swap_remove(same)),
             None => {
                 // Files in place are not held in memory. Their sizes only decide how often progress is shown.
-                bytes += match packer.is_in_place {
-                    true if Stored::needs_pass(&file.path) => {
-                        file.bytes.min(packer.limits.pack_bytes) / PASSES_AT_ONCE
-                    }
-                    true => 0,
-                    false => file.bytes,
+                bytes += if !packer.is_in_place {
+                    file.bytes
+                } else if Stored::needs_pass(&file.path) {
+                    file.bytes.min(packer.limits.pack_bytes) / PASSES_AT_ONCE
+                } else {
+                    0
                 };
                 Step::Read(file, earlier)
             }

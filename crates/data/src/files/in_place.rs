@@ -48,12 +48,15 @@ pub(super) fn pack_of(source: &dyn Source, file: &Listed) -> Pack {
 
 /// The entry of a file, and the number of bytes that were read to find its rows.
 pub(super) fn describe(source: &dyn Source, file: &Listed) -> Result<(Entry, u64), DataError> {
-    let read = |at, buffer: &mut [u8]| match source.read(file, at, buffer)? {
-        true => Ok(true),
-        false => Err(DataError::source(
-            &Path::new(&source.root()).join(&file.path),
-            "it has just changed: add it when it is complete",
-        )),
+    let read = |at, buffer: &mut [u8]| {
+        if source.read(file, at, buffer)? {
+            Ok(true)
+        } else {
+            Err(DataError::source(
+                &Path::new(&source.root()).join(&file.path),
+                "it has just changed: add it when it is complete",
+            ))
+        }
     };
     let mut stored = Stored::of(file);
     let pack = pack_of(source, file);

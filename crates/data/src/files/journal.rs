@@ -62,9 +62,10 @@ fn read_frame(file: &mut BufReader<File>) -> io::Result<Option<Vec<u8>>> {
     file.read_exact(&mut expected)?;
     let mut rest = file.by_ref().take(u64::from_le_bytes(length));
     rest.read_to_end(&mut frame)?;
-    match checksum(&frame) == expected {
-        true => Ok(Some(frame)),
-        false => Err(io::ErrorKind::InvalidData.into()),
+    if checksum(&frame) == expected {
+        Ok(Some(frame))
+    } else {
+        Err(io::ErrorKind::InvalidData.into())
     }
 }
 

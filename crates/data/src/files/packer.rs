@@ -231,9 +231,10 @@ impl Packer<'_> {
                 *self.tally.used.entry(pack).or_default() += bytes;
             }
         }
-        match entries.is_empty() {
-            true => Ok(()),
-            false => self.send(Job::Record(entries)),
+        if entries.is_empty() {
+            Ok(())
+        } else {
+            self.send(Job::Record(entries))
         }
     }
 

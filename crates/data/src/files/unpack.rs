@@ -65,9 +65,10 @@ impl<'a> Unpacker<'a> {
                     .open(&path)?;
                 to.seek(SeekFrom::Start(start))?;
                 blob.seek(SeekFrom::Start(file.offset))?;
-                match io::copy(&mut blob.by_ref().take(bytes), &mut to)? == bytes {
-                    true => Ok(()),
-                    false => Err(io::ErrorKind::UnexpectedEof.into()),
+                if io::copy(&mut blob.by_ref().take(bytes), &mut to)? == bytes {
+                    Ok(())
+                } else {
+                    Err(io::ErrorKind::UnexpectedEof.into())
                 }
             };
             copy().map_err(|e| DataError::write(&path, e))?;

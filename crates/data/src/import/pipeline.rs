@@ -47,9 +47,10 @@ impl Pipeline {
     pub fn new(schema: &Schema, out: OutputDir) -> Result<Pipeline, DataError> {
         let widths = schema.plans.iter().map(|plan| plan.width as usize);
         let block_rows = schema.block_rows();
-        let queue_length = match schema.has_encoded_images() {
-            true => 0,
-            false => QUEUED_VALUES_MAX / (widths.sum::<usize>().max(1) * block_rows),
+        let queue_length = if schema.has_encoded_images() {
+            0
+        } else {
+            QUEUED_VALUES_MAX / (widths.sum::<usize>().max(1) * block_rows)
         };
         let queue_length = queue_length.min(QUEUED_BLOCKS_MAX);
         let statistics = (
@@ -84,9 +85,10 @@ impl Pipeline {
         }
         self.rest_rows += batch.num_rows();
         self.rest.push(batch);
-        match self.rest_rows >= self.block_rows {
-            true => self.flush(false),
-            false => Ok(()),
+        if self.rest_rows >= self.block_rows {
+            self.flush(false)
+        } else {
+            Ok(())
         }
     }
 
@@ -166,10 +168,11 @@ impl<T: Send + 'static> Stage<T> {
             .blocks
             .as_ref()
             .is_some_and(|blocks| blocks.send(block).is_ok());
-        match sent {
-            true => Ok(()),
+        if sent {
+            Ok(())
+        } else {
             // The thread ended early; `finish` returns its error.
-            false => self.finish().map(drop),
+            self.finish().map(drop)
         }
     }
 

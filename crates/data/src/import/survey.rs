@@ -32,9 +32,10 @@ pub fn survey(
     options: &ImportOptions,
     first: Peek,
 ) -> Result<(Peek, Rows), DataError> {
-    let rows = match first.columns.iter().any(Column::has_encoded_images) {
-        true => ROWS.0,
-        false => (CELLS / first.columns.len().max(1) as u64).clamp(ROWS.0, ROWS.1),
+    let rows = if first.columns.iter().any(Column::has_encoded_images) {
+        ROWS.0
+    } else {
+        (CELLS / first.columns.len().max(1) as u64).clamp(ROWS.0, ROWS.1)
     };
     let bytes = (first.bytes / first.rows_expected.max(1)).saturating_mul(rows);
     let bytes = bytes.clamp(BYTES.0, BYTES.1);
@@ -68,12 +69,11 @@ fn survey_within(
         }
         Err(error) => return Err(error),
     };
-    let rows_expected = match is_thinned {
-        true => {
-            let share = reader.log().bytes().max(1) as f64 / first.bytes as f64;
-            ((read as f64 / share).round() as u64).max(read)
-        }
-        false => read,
+    let rows_expected = if is_thinned {
+        let share = reader.log().bytes().max(1) as f64 / first.bytes as f64;
+        ((read as f64 / share).round() as u64).max(read)
+    } else {
+        read
     };
     if reader.is_cut() {
         first.notices.push(Notice::source(format!(
@@ -95,9 +95,10 @@ fn survey_within(
         sample,
         ..first
     };
-    Ok(match is_all {
-        true => (peek, Rows::All(rows)),
-        false => (peek, Rows::Sample { rows, of }),
+    Ok(if is_all {
+        (peek, Rows::All(rows))
+    } else {
+        (peek, Rows::Sample { rows, of })
     })
 }
 
@@ -148,9 +149,10 @@ impl Reservoir {
         self.seen = rows.end;
         let keys = rows.map(|row| row.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         self.keep(chunk, keys.collect())?;
-        match self.kept > 2 * self.rows_max {
-            true => self.shrink(),
-            false => Ok(()),
+        if self.kept > 2 * self.rows_max {
+            self.shrink()
+        } else {
+            Ok(())
         }
     }
 

@@ -58,9 +58,10 @@ pub(crate) struct DatasetWriter {
 impl DatasetWriter {
     pub fn new(schema: &Schema) -> DatasetWriter {
         let is_narrow = schema.plans.len() <= NARROW_MAX;
-        let compression = match is_narrow {
-            true => Compression::ZSTD(ZstdLevel::try_new(1).unwrap_or_default()),
-            false => Compression::SNAPPY,
+        let compression = if is_narrow {
+            Compression::ZSTD(ZstdLevel::try_new(1).unwrap_or_default())
+        } else {
+            Compression::SNAPPY
         };
         let mut properties = WriterProperties::builder()
             .set_compression(compression)

@@ -148,13 +148,15 @@ impl LaneEpoch {
         let first = order.first_batch(window);
         let end = order.first_batch(window + 1);
         // The last batch of the epoch has its own size, and so other cuts.
-        let (full_batches, last_size) = match end == batches.count {
-            true => (end - first - 1, batches.last_size()),
-            false => (end - first, 0),
+        let (full_batches, last_size) = if end == batches.count {
+            (end - first - 1, batches.last_size())
+        } else {
+            (end - first, 0)
         };
-        let size = match batch + 1 == batches.count {
-            true => last_size,
-            false => batches.size,
+        let size = if batch + 1 == batches.count {
+            last_size
+        } else {
+            batches.size
         };
         let cut = |lane, size| part_start(lane, LANES, size);
         let stretch = |lane| full_batches * cut(lane, batches.size) + cut(lane, last_size);
@@ -179,9 +181,10 @@ impl LaneEpoch {
             Permutation::new(end - start, key(&[self.chunk_key, hand])).apply(index - start);
         // Each round deals the next `hands` stored chunks. The last one deals the rest, to the hands that are one chunk larger.
         let full_rounds = chunks / hands;
-        let (dealt, turn) = match round < full_rounds {
-            true => (hands, hand),
-            false => (chunks % hands, start - hand * full_rounds),
+        let (dealt, turn) = if round < full_rounds {
+            (hands, hand)
+        } else {
+            (chunks % hands, start - hand * full_rounds)
         };
         round * hands + Permutation::new(dealt, key(&[self.deal_key, round])).apply(turn)
     }

@@ -23,9 +23,10 @@ impl SeenDates {
     /// For a column of a dataset with this number of rows.
     pub fn of(column: &Column, rows: u64, is_version_2: bool) -> SeenDates {
         let digits = is_version_2 && column.has_digit_dates();
-        let per_day = match digits {
-            true => 1.0,
-            false => Accepted::of(column, rows).date(DAY_SECONDS),
+        let per_day = if digits {
+            1.0
+        } else {
+            Accepted::of(column, rows).date(DAY_SECONDS)
         };
         SeenDates {
             digits,

@@ -230,11 +230,13 @@ impl Encoder {
         let Some(column) = self.columns.get(index) else {
             return Ok(());
         };
-        let write = |(i, row): (usize, &mut [u8])| match is_selected(i) {
-            true => self
-                .write(index, values, i, &mut row[column.offset..])
-                .map_err(|e| (i, e)),
-            false => Ok(()),
+        let write = |(i, row): (usize, &mut [u8])| {
+            if is_selected(i) {
+                self.write(index, values, i, &mut row[column.offset..])
+                    .map_err(|e| (i, e))
+            } else {
+                Ok(())
+            }
         };
         // Only decoding and tokenising are worth other threads.
         if column.encoding.input().is_none() {
@@ -316,9 +318,10 @@ impl Encoder {
                 });
             }
             (Encoding::Bytes { .. }, Values::Texts(texts)) => {
-                let text = match values.is_null(i) {
-                    true => "",
-                    false => texts.value(i),
+                let text = if values.is_null(i) {
+                    ""
+                } else {
+                    texts.value(i)
                 };
                 let row = &mut row[..2 * self.context];
                 if self.has_prompts {

@@ -197,13 +197,10 @@ impl EncodedRows {
             (BATCH_BYTES_MAX / row_bytes).clamp(1, block_rows([model.pixels()].into_iter()));
         let mut rows = SourceReader::open(source, &options, &mut |_| true)?;
         if rows.format() == Format::Images && !options.needs_images {
-            let problem = match options.embedded.is_empty() {
-                true => {
-                    "the model was not trained on JPEG, PNG or WebP images, so it cannot read them"
-                }
-                false => {
-                    "the model reads other columns beside the images; name a table that has them, and the names of the files"
-                }
+            let problem = if options.embedded.is_empty() {
+                "the model was not trained on JPEG, PNG or WebP images, so it cannot read them"
+            } else {
+                "the model reads other columns beside the images; name a table that has them, and the names of the files"
             };
             return Err(DataError::source(source, problem));
         }

@@ -131,12 +131,11 @@ fn select(free: &mut Vec<usize>, rows: &[u64], target: u64, left_min: usize) -> 
     let mut sum = 0;
     let selected_max = free.len().saturating_sub(left_min);
     for group in free.drain(..) {
-        match sum + rows[group] <= target && selected.len() < selected_max {
-            true => {
-                sum += rows[group];
-                selected.push(group);
-            }
-            false => left.push(group),
+        if sum + rows[group] <= target && selected.len() < selected_max {
+            sum += rows[group];
+            selected.push(group);
+        } else {
+            left.push(group);
         }
     }
     let smallest = (0..left.len()).min_by_key(|i| rows[left[*i]]);

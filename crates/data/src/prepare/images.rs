@@ -285,9 +285,10 @@ impl<'a> Images<'a> {
         let part = |index: usize, rows: u64| {
             let files = files.iter().filter(|(of, _)| *of == index);
             let files: Vec<DatasetFile> = files.map(|(_, file)| *file).collect();
-            match files.iter().map(|file| file.rows).sum::<u64>() == rows {
-                true => Ok(PreparedPart { rows, files }),
-                false => Err(invalid()),
+            if files.iter().map(|file| file.rows).sum::<u64>() == rows {
+                Ok(PreparedPart { rows, files })
+            } else {
+                Err(invalid())
             }
         };
         let test = numbered.test.as_ref().map(|test| part(2, test.rows));

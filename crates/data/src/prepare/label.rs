@@ -36,9 +36,10 @@ pub(super) struct Classes {
 
 impl Counts {
     pub fn new(has_classes: bool) -> Counts {
-        match has_classes {
-            true => Counts::Classes(ValueMap::default()),
-            false => Counts::Value { rows: 0 },
+        if has_classes {
+            Counts::Classes(ValueMap::default())
+        } else {
+            Counts::Value { rows: 0 }
         }
     }
 

@@ -58,9 +58,10 @@ pub(super) fn stratify(
     })?;
     let folds = folds_of(&groups, &job.preparation.split);
     for (part, own) in free.into_iter().zip(folds) {
-        *part = match own == fold {
-            true => RowPart::Valid,
-            false => RowPart::Train,
+        *part = if own == fold {
+            RowPart::Valid
+        } else {
+            RowPart::Train
         };
     }
     Ok(())

@@ -51,8 +51,9 @@ pub(super) fn bits(x: f64) -> u64 {
 }
 
 pub(super) fn finite(x: f64) -> Result<f64, String> {
-    match x.is_finite() {
-        true => Ok(x),
-        false => Err(format!("{x} is not a finite number")),
+    if x.is_finite() {
+        Ok(x)
+    } else {
+        Err(format!("{x} is not a finite number"))
     }
 }

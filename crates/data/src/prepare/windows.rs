@@ -90,9 +90,10 @@ pub(super) fn prepare(
         has_weights: false,
         train: train.writer.finish(out, &mut checksums)?,
         valid: valid_windows.writer.finish(out, &mut checksums)?,
-        test: match has_test {
-            true => Some(test.writer.finish(out, &mut checksums)?),
-            false => None,
+        test: if has_test {
+            Some(test.writer.finish(out, &mut checksums)?)
+        } else {
+            None
         },
         encodings: vec![Encoding::Bytes {
             column: text.column.clone(),

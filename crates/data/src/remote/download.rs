@@ -78,9 +78,12 @@ impl RemotePart {
         is_dropped: &AtomicBool,
         write: WriteAt<'_>,
     ) -> Result<(), DataError> {
-        let check_wanted = || match is_dropped.load(Ordering::Relaxed) {
-            true => Err(DataError::Cancelled),
-            false => Ok(()),
+        let check_wanted = || {
+            if is_dropped.load(Ordering::Relaxed) {
+                Err(DataError::Cancelled)
+            } else {
+                Ok(())
+            }
         };
         let size = self.row_bytes();
         let chunk_rows = chunk_rows(self.row_bytes());

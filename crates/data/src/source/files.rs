@@ -70,9 +70,10 @@ impl Format {
 pub(super) fn extension(path: &Path) -> Option<String> {
     let lower = |path: &Path| Some(path.extension()?.to_str()?.to_ascii_lowercase());
     let last = lower(path)?;
-    match COMPRESSED.contains(&last.as_str()) {
-        true => lower(Path::new(path.file_stem()?)),
-        false => Some(last),
+    if COMPRESSED.contains(&last.as_str()) {
+        lower(Path::new(path.file_stem()?))
+    } else {
+        Some(last)
     }
 }
 
@@ -317,9 +318,10 @@ pub(crate) fn report_files(
 ) -> Result<(), DataError> {
     let done = done as u64;
     let total = total.map(|total| total as u64);
-    match progress(Progress::Rows { done, total }) {
-        true => Ok(()),
-        false => Err(DataError::Cancelled),
+    if progress(Progress::Rows { done, total }) {
+        Ok(())
+    } else {
+        Err(DataError::Cancelled)
     }
 }
 

@@ -140,9 +140,10 @@ impl ImageFiles {
             name.shrink_to_fit();
             *file = name;
         }
-        let root: PathBuf = match root.is_empty() {
-            true => ".".into(),
-            false => root.into_iter().collect(),
+        let root: PathBuf = if root.is_empty() {
+            ".".into()
+        } else {
+            root.into_iter().collect()
         };
         ImageFiles {
             root: root.into(),

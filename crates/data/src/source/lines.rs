@@ -115,9 +115,10 @@ impl TextReader {
                         self.array_position = ArrayPosition::After;
                         let rest = std::mem::take(&mut self.bytes);
                         let text = String::from_utf8_lossy(&rest).into_owned();
-                        return match text.trim().is_empty() {
-                            true => self.end_array(row),
-                            false => Ok(Some(text)),
+                        return if text.trim().is_empty() {
+                            self.end_array(row)
+                        } else {
+                            Ok(Some(text))
                         };
                     }
                     b'}' | b']' => depth = depth.saturating_sub(1),

@@ -245,9 +245,10 @@ impl SourceReader {
     ///
     /// - `reads_images`: whether a column of the table is read as encoded images.
     pub fn note_other_images(&self, reads_images: bool) {
-        let notice = match reads_images {
-            true => self.other_images.unnamed().filter(|_| self.has_ended()),
-            false => self.other_images.all(&self.path),
+        let notice = if reads_images {
+            self.other_images.unnamed().filter(|_| self.has_ended())
+        } else {
+            self.other_images.all(&self.path)
         };
         notice.into_iter().for_each(|notice| self.log.note(notice));
     }

@@ -102,9 +102,10 @@ impl Thinning {
                     selected.push((start - left_out) as usize..(end - left_out) as usize);
                 }
             }
-            match selected.len() > before {
-                true => groups.push(group),
-                false => left_out += rows,
+            if selected.len() > before {
+                groups.push(group);
+            } else {
+                left_out += rows;
             }
             first += rows;
         }

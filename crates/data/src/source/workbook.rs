@@ -43,14 +43,15 @@ pub(super) fn open(
     let mut book = open_any(path).map_err(|error| {
         let mut start = [0; 2];
         let read = File::open(path).and_then(|mut file| file.read_exact(&mut start));
-        match read.is_ok() && start == *b"PK" {
-            true => DataError::source(
+        if read.is_ok() && start == *b"PK" {
+            DataError::source(
                 path,
                 format!(
                     "this is a ZIP archive, but not a readable workbook ({error}): unpack it first"
                 ),
-            ),
-            false => wrong(error),
+            )
+        } else {
+            wrong(error)
         }
     })?;
     let names = book.sheet_names();

@@ -135,9 +135,12 @@ fn infer_type(cells: &[String]) -> Vec<Cell> {
         |c| Some(Cell::Text(c.to_owned())),
     ];
     let convert = |parse: &fn(&str) -> Option<Cell>| -> Option<Vec<Cell>> {
-        let cell = |c: &String| match c.is_empty() {
-            true => Some(Cell::Null),
-            false => parse(c),
+        let cell = |c: &String| {
+            if c.is_empty() {
+                Some(Cell::Null)
+            } else {
+                parse(c)
+            }
         };
         cells.iter().map(cell).collect()
     };

@@ -146,9 +146,12 @@ impl Output {
                 };
                 // A column without values does not show its type.
                 let typed = arrays.into_iter().zip(schema.fields().iter());
-                let typed = typed.map(|(array, field)| match array.null_count() == rows {
-                    true => new_null_array(field.data_type(), rows),
-                    false => array,
+                let typed = typed.map(|(array, field)| {
+                    if array.null_count() == rows {
+                        new_null_array(field.data_type(), rows)
+                    } else {
+                        array
+                    }
                 });
                 let batch = RecordBatch::try_new(schema.clone(), typed.collect());
                 writer

@@ -47,9 +47,10 @@ impl LeftOver {
             return true;
         }
         let is_given = self.in_command.iter().any(names);
-        match is_given {
-            true => self.given.insert(checkpoint.to_owned()),
-            false => self.left_out.insert(checkpoint.to_owned()),
+        if is_given {
+            self.given.insert(checkpoint.to_owned());
+        } else {
+            self.left_out.insert(checkpoint.to_owned());
         };
         is_given
     }

@@ -11,13 +11,15 @@ const PEAK_FACTOR: f64 = 1.2;
 pub fn describe_memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<String> {
     let (smallest, largest) = memory(spec, columns, rows)?;
     let [least, most] = [smallest, largest].map(|trial| size_text(trial.bytes_expected));
-    let size = match least == most {
-        true => least,
-        false => format!("{least} to {most}"),
+    let size = if least == most {
+        least
+    } else {
+        format!("{least} to {most}")
     };
-    let holder = match spec.resources.gpu > 0.0 {
-        true => "GPU",
-        false => "worker",
+    let holder = if spec.resources.gpu > 0.0 {
+        "GPU"
+    } else {
+        "worker"
     };
     let texts = longest_texts(spec, columns, rows);
     Some(format!("about {size} of memory on each {holder}{texts}"))
@@ -41,9 +43,10 @@ pub(super) fn gpu_warning(
     };
     let (_, largest) = memory(spec, columns, rows)?;
     let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
-    let fewer_rows = match spec.virtual_shards() < spec.data.as_ref()?.batch {
-        true => "train.virtual_shards to compute fewer rows at a time, or ",
-        false => "",
+    let fewer_rows = if spec.virtual_shards() < spec.data.as_ref()?.batch {
+        "train.virtual_shards to compute fewer rows at a time, or "
+    } else {
+        ""
     };
     (peak > bytes).then(|| {
         format!(
@@ -62,9 +65,10 @@ fn longest_texts(spec: &Spec, columns: &[Column], rows: u64) -> &'static str {
             .data
             .is_some_and(|data| data.text.is_some())
     };
-    match spec.model.trains_body() && has_texts() {
-        true => " if a text fills data.text.context",
-        false => "",
+    if spec.model.trains_body() && has_texts() {
+        " if a text fills data.text.context"
+    } else {
+        ""
     }
 }
 

@@ -32,9 +32,10 @@ pub fn check_artifact_name(name: &str) -> Result<(), &'static str> {
     if name.chars().any(|c| c.is_control() || c == '\\') {
         return Err("it must have no control characters and no backslash");
     }
-    match name.split('/').any(|part| matches!(part, "" | "." | "..")) {
-        true => Err("it must be a relative path without empty parts, '.' and '..'"),
-        false => Ok(()),
+    if name.split('/').any(|part| matches!(part, "" | "." | "..")) {
+        Err("it must be a relative path without empty parts, '.' and '..'")
+    } else {
+        Ok(())
     }
 }
 

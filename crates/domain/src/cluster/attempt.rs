@@ -146,9 +146,10 @@ impl Cluster {
                 let is_complete = is_program && trial.epochs() < trial.target_epoch;
                 // A user may have chosen a target at which trials are not compared.
                 let can_pause = has_population || rungs.contains(&trial.target_epoch);
-                let next = match is_complete || !can_pause {
-                    true => TrialState::Completed,
-                    false => state_at_target(trial, last_target),
+                let next = if is_complete || !can_pause {
+                    TrialState::Completed
+                } else {
+                    state_at_target(trial, last_target)
                 };
                 waits_at_rung = next == TrialState::Paused;
                 if is_program && next == TrialState::Completed {
@@ -175,9 +176,10 @@ impl Cluster {
                         format!("checkpoint at step {step} is damaged{explanation}: {detail}");
                     trial.reason = Some(reason.into());
                     trial.lost += 1;
-                    match cannot_continue {
-                        true => TrialState::Failed,
-                        false => state_after_failure(trial, trial.lost > retry.lost),
+                    if cannot_continue {
+                        TrialState::Failed
+                    } else {
+                        state_after_failure(trial, trial.lost > retry.lost)
                     }
                 } else if failure.fault().retry == Retry::Never && !is_excused {
                     trial.reason = Some(end.to_string().into());

@@ -25,9 +25,10 @@ impl Cluster {
 
     /// Refuses a start that was proposed before its place was closed.
     pub(super) fn check_open(&self, place: &Place) -> Result<(), Refusal> {
-        match self.closures().iter().any(|one| self.covers(one, place)) {
-            true => Err(Refusal::SlotTaken),
-            false => Ok(()),
+        if self.closures().iter().any(|one| self.covers(one, place)) {
+            Err(Refusal::SlotTaken)
+        } else {
+            Ok(())
         }
     }
 
@@ -61,9 +62,10 @@ impl Cluster {
 
     pub(super) fn reopen_worker(&mut self, worker: WorkerId, device: Option<String>) -> Outcome {
         self.remove_closure(worker, device.as_deref());
-        let mut effects = match device.is_none() && self.worker(worker).is_some() {
-            true => self.admit(worker, Admission::Open)?,
-            false => Vec::new(),
+        let mut effects = if device.is_none() && self.worker(worker).is_some() {
+            self.admit(worker, Admission::Open)?
+        } else {
+            Vec::new()
         };
         effects.push(Effect::Reopened { worker, device });
         Ok(effects)

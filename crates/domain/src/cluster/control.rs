@@ -23,9 +23,10 @@ impl Cluster {
         let is_set_aside = action == SweepAction::SetAside;
         match (action, &sweep.state) {
             (SweepAction::Pause | SweepAction::SetAside, SweepState::Running) => {
-                let reason = match is_set_aside {
-                    true => "set aside for another sweep",
-                    false => "paused by a user",
+                let reason = if is_set_aside {
+                    "set aside for another sweep"
+                } else {
+                    "paused by a user"
                 };
                 sweep.state = SweepState::Paused;
                 sweep.ran_ms = sweep.running_ms(at);
@@ -43,9 +44,10 @@ impl Cluster {
             (SweepAction::Resume, SweepState::Running) => Ok(vec![]),
             (SweepAction::Cancel { save }, state) if !state.is_terminal() => {
                 let reason = "cancelled by a user".to_owned();
-                let stop_request = match save {
-                    true => StopRequest::CancelSaved,
-                    false => StopRequest::Cancel,
+                let stop_request = if save {
+                    StopRequest::CancelSaved
+                } else {
+                    StopRequest::Cancel
                 };
                 Ok(self.stop_sweep(id, stop_request, false, reason, at))
             }

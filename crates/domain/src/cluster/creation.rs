@@ -150,9 +150,10 @@ impl Cluster {
         }
         let target = sweep.scheduler.promote(trial.number);
         let target = target.ok_or_else(refusal)?;
-        match sweep.promoted_early.contains(&trial.number) {
-            true => sweep.apply_promotion(trial.number, Some(target)),
-            false => sweep.live_mut(trial.number)?.target_epoch = target,
+        if sweep.promoted_early.contains(&trial.number) {
+            sweep.apply_promotion(trial.number, Some(target));
+        } else {
+            sweep.live_mut(trial.number)?.target_epoch = target;
         }
         sweep.set_state(trial.number, TrialState::Pending);
         sweep.apply_due_promotions(); // the results of this trial may promote others

@@ -59,13 +59,12 @@ impl Cluster {
         let trial = sweep.live_mut(id.number)?;
         match trial.state {
             TrialState::Running => {
-                let stop_request = match is_over {
-                    true => {
-                        trial.reason = Some(Reason::NotItsTurn);
-                        let reason = Reason::NotItsTurn.to_string();
-                        StopRequest::Prune { reason }
-                    }
-                    false => StopRequest::Yield,
+                let stop_request = if is_over {
+                    trial.reason = Some(Reason::NotItsTurn);
+                    let reason = Reason::NotItsTurn.to_string();
+                    StopRequest::Prune { reason }
+                } else {
+                    StopRequest::Yield
                 };
                 let stop = sweep.stop_attempt(id.number, stop_request);
                 Ok(stop.into_iter().collect())

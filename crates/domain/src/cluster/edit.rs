@@ -131,9 +131,10 @@ impl Cluster {
             return Ok(vec![]);
         }
         if !matches!(sweep.state, SweepState::Running | SweepState::Paused) {
-            let state = match sweep.state.is_terminal() {
-                true => sweep.state.name(),
-                false => "ending",
+            let state = if sweep.state.is_terminal() {
+                sweep.state.name()
+            } else {
+                "ending"
             };
             return Err(Refusal::wrong_state(state, "edit the sweep"));
         }
@@ -175,9 +176,10 @@ impl Cluster {
         seen: LogIndex,
     ) -> Result<(), Refusal> {
         let edited = self.sweep(id).and_then(|sweep| sweep.steering.edited);
-        match edited.is_some_and(|edited| edited > seen) {
-            true => Err(Refusal::SpecChanged),
-            false => Ok(()),
+        if edited.is_some_and(|edited| edited > seen) {
+            Err(Refusal::SpecChanged)
+        } else {
+            Ok(())
         }
     }
 

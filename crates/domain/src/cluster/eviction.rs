@@ -38,9 +38,10 @@ impl Cluster {
         }
         let reason = &eviction.reason;
         *end = failed(Failure::Evicted, reason);
-        let evictions_max = match eviction.is_over_limit {
-            true => OVER_LIMIT_MAX,
-            false => EVICTIONS_MAX,
+        let evictions_max = if eviction.is_over_limit {
+            OVER_LIMIT_MAX
+        } else {
+            EVICTIONS_MAX
         };
         let evictions = trial.evictions_without_progress();
         // A trial that has started again meanwhile, or was paused, gets another chance.

@@ -332,9 +332,11 @@ impl Sweep {
         };
         let (event, best_candidate) = self.record(id.number, observation, metrics);
         let verdict = self.scheduler.observe(&event);
-        let (effects, best_candidate) = match self.spec.is_mean_over_instances() {
-            true => (vec![], None), // the sampler learns the mean at the trial's end
-            false => (self.learn(event, id.number, best_candidate), best_candidate),
+        let (effects, best_candidate) = if self.spec.is_mean_over_instances() {
+            // the sampler learns the mean at the trial's end
+            (vec![], None)
+        } else {
+            (self.learn(event, id.number, best_candidate), best_candidate)
         };
         RecordedValue {
             effects,

@@ -77,17 +77,19 @@ impl Sweep {
         let is_trained = |from: &&Checkpoint| from.epoch > 0 || from.value.is_some();
         if let Some(from) = trial.last_checkpoint().filter(is_trained) {
             let author = parent_at(trial, from.step).unwrap_or(trial.number);
-            return match from_zero.contains(&author) {
-                true => FirstEpoch::Zero,
-                false => FirstEpoch::One,
+            return if from_zero.contains(&author) {
+                FirstEpoch::Zero
+            } else {
+                FirstEpoch::One
             };
         }
         // Trials must be comparable. If the earlier ones have taken their epochs as they are, as all did up to version 0.2.0, so does this.
         let has_values = || self.best.is_some() || self.live().any(|t| !t.observations.is_empty());
         let is_refuted = warnings.iter().any(|one| one.topic == UNTRAINED_EPOCH);
-        match is_refuted || (from_zero.is_empty() && has_values()) {
-            true => FirstEpoch::One,
-            false => FirstEpoch::Unknown,
+        if is_refuted || (from_zero.is_empty() && has_values()) {
+            FirstEpoch::One
+        } else {
+            FirstEpoch::Unknown
         }
     }
 
@@ -127,9 +129,10 @@ impl Cluster {
         if self.current(id).is_some()
             && let Ok(sweep) = self.sweep_mut(id.trial.sweep)
         {
-            match is_zero {
-                true => sweep.findings.from_zero.insert(id.trial.number),
-                false => sweep.findings.from_zero.remove(&id.trial.number),
+            if is_zero {
+                sweep.findings.from_zero.insert(id.trial.number);
+            } else {
+                sweep.findings.from_zero.remove(&id.trial.number);
             };
         }
     }

@@ -244,13 +244,14 @@ impl Cluster {
         for &(slot, id) in leaving {
             let members = self.fleet.members(id).into_iter();
             let others = members.filter(|(id, _)| leaving.iter().all(|(_, other)| other != id));
-            match self.can_continue_with(others.count(), id.trial, &AttemptEnd::Yielded) {
+            if self.can_continue_with(others.count(), id.trial, &AttemptEnd::Yielded) {
                 // The attempt continues without this member.
-                true => effects.push(Effect::Order {
+                effects.push(Effect::Order {
                     worker,
                     order: Order::Stop { id, save: true },
-                }),
-                false => effects.extend(self.yield_slot(id.trial, SlotId { worker, slot })),
+                });
+            } else {
+                effects.extend(self.yield_slot(id.trial, SlotId { worker, slot }));
             }
         }
         effects

@@ -249,9 +249,10 @@ impl Cluster {
     pub fn standing_of(&self, writer: &Writer) -> Standing {
         let id = writer.id.trial;
         let Some(sweep) = self.sweep(id.sweep) else {
-            return match id.sweep.0 < self.sweeps.next {
-                true => Standing::SweepDeleted,
-                false => Standing::Unknown,
+            return if id.sweep.0 < self.sweeps.next {
+                Standing::SweepDeleted
+            } else {
+                Standing::Unknown
             };
         };
         let is_ours = writer

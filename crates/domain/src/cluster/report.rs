@@ -166,9 +166,10 @@ impl Cluster {
         }
         // If values are results on instances, the sampler learns the mean at the end of the trial.
         let best_candidate = best_candidate.filter(|_| !averages);
-        let verdict = match sweep.promoted_early.contains(&id.number) {
-            true => Verdict::Continue,
-            false => sweep.scheduler.observe(&event),
+        let verdict = if sweep.promoted_early.contains(&id.number) {
+            Verdict::Continue
+        } else {
+            sweep.scheduler.observe(&event)
         };
         sweep.apply_due_promotions();
         let mut effects = Vec::new();
@@ -191,9 +192,10 @@ impl Cluster {
             && matches!(trial.stop_request, None | Some(StopRequest::Yield))
         {
             trial.reason = Some(reason.as_str().into());
-            let stop_request = match has_converged {
-                true => StopRequest::Converge { reason },
-                false => StopRequest::Prune { reason },
+            let stop_request = if has_converged {
+                StopRequest::Converge { reason }
+            } else {
+                StopRequest::Prune { reason }
             };
             effects.extend(sweep.stop_attempt(id.number, stop_request));
         }

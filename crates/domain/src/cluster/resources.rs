@@ -31,11 +31,13 @@ impl Cluster {
         let members = usize::from(resources.min_workers())..=usize::from(resources.workers);
         let has_device = |place: &Place| {
             let first = usize::from(place.first().slot.0);
-            self.worker(place.worker)
-                .is_some_and(|worker| match place.is_adjacent() {
-                    true => slots_needed(&sweep.spec, &worker.info.slots, first).is_some(),
-                    false => is_place_for(&sweep.spec, &worker.info, place),
-                })
+            self.worker(place.worker).is_some_and(|worker| {
+                if place.is_adjacent() {
+                    slots_needed(&sweep.spec, &worker.info.slots, first).is_some()
+                } else {
+                    is_place_for(&sweep.spec, &worker.info, place)
+                }
+            })
         };
         if members.contains(&places.len()) && places.iter().all(has_device) {
             return Ok(());

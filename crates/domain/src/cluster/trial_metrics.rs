@@ -281,9 +281,10 @@ impl Sweep {
             .iter()
             .filter(|name| !all.contains_key(**name) && (needs_all || is_objective(name)));
         let names: Vec<String> = missing.map(|name| (*name).to_owned()).collect();
-        match names.is_empty() {
-            true => Ok(()),
-            false => Err(Refusal::MetricMissing { names }),
+        if names.is_empty() {
+            Ok(())
+        } else {
+            Err(Refusal::MetricMissing { names })
         }
     }
 

@@ -23,9 +23,10 @@ impl Leader {
             .time
             .filter(|_| sweep.spec.is_external())?;
         let record = trial.history.last().filter(|r| r.ended.is_none())?;
-        let start = match self.config.outages_move_deadlines {
-            true => trial.limit_start()?,
-            false => record.started,
+        let start = if self.config.outages_move_deadlines {
+            trial.limit_start()?
+        } else {
+            record.started
         };
         Some(WallMs(start.0.saturating_add(limit.0)))
     }

@@ -47,14 +47,20 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
             0 => format!("all {completed} trials succeeded"),
             others => format!("{others} of {} trials did not succeed", sweep.next),
         },
-        None if !has_objective => match is_done {
-            true => "one trial".to_owned(),
-            false => "its only trial did not succeed".to_owned(),
-        },
-        None => match sweep.trials().iter().any(|trial| trial.value.is_some()) {
-            true => "no trial meets search.require".to_owned(),
-            false => "no trial has a value".to_owned(),
-        },
+        None if !has_objective => {
+            if is_done {
+                "one trial".to_owned()
+            } else {
+                "its only trial did not succeed".to_owned()
+            }
+        }
+        None => {
+            if sweep.trials().iter().any(|trial| trial.value.is_some()) {
+                "no trial meets search.require".to_owned()
+            } else {
+                "no trial has a value".to_owned()
+            }
+        }
         Some(_) if failed == 1 && sweep.next == 1 => "its only trial failed".to_owned(),
         Some(_) if failed == sweep.next => format!("all {failed} trials failed"),
         Some(_) if !has_winner => "no trial ended with a value".to_owned(),

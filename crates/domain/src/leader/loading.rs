@@ -26,9 +26,12 @@ impl Leader {
     pub(super) fn describe_loading(&self, cluster: &Cluster, id: TrialId) -> Vec<String> {
         let sweep = cluster.sweep(id.sweep);
         let is_group = sweep.is_some_and(|sweep| sweep.spec.resources.workers > 1);
-        let describe = |(loading, worker): (Loading, &str)| match is_group {
-            true => format!("worker {worker} {loading}"),
-            false => loading.to_string(),
+        let describe = |(loading, worker): (Loading, &str)| {
+            if is_group {
+                format!("worker {worker} {loading}")
+            } else {
+                loading.to_string()
+            }
         };
         let all = self.loading(cluster).into_iter();
         let members = all.filter(|(loading, _)| loading.id.trial == id);

@@ -72,9 +72,10 @@ pub(super) fn upload_again(
 
 /// The order to stop an attempt.
 pub(super) fn stop(cluster: &Cluster, id: AttemptId, save: bool) -> Order {
-    match cluster.current(id).is_some_and(Trial::is_failing) {
-        true => Order::StopAfterFailure { id },
-        false => Order::Stop { id, save },
+    if cluster.current(id).is_some_and(Trial::is_failing) {
+        Order::StopAfterFailure { id }
+    } else {
+        Order::Stop { id, save }
     }
 }
 

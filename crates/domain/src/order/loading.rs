@@ -74,9 +74,10 @@ impl fmt::Display for Loading {
         if unit != "bytes" {
             return write!(f, "{text}: {done} of {total} {unit} ({percent} %)");
         }
-        let (size, unit) = match total < 1 << 30 {
-            true => (f64::from(1 << 20), "MiB"),
-            false => (f64::from(1 << 30), "GiB"),
+        let (size, unit) = if total < 1 << 30 {
+            (f64::from(1 << 20), "MiB")
+        } else {
+            (f64::from(1 << 30), "GiB")
         };
         let done = done as f64 / size;
         let total = total as f64 / size;

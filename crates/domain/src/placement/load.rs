@@ -69,9 +69,10 @@ impl Load {
 
     /// Adds a member of an attempt of this spec.
     pub fn add(&mut self, spec: &Spec, place: &Place) {
-        let attempts = match holds_slots_alone(spec) {
-            true => QUEUE_PER_SLOT as u64,
-            false => 1,
+        let attempts = if holds_slots_alone(spec) {
+            QUEUE_PER_SLOT as u64
+        } else {
+            1
         };
         for slot in place.slot_ids() {
             raise(&mut self.attempts, slot, attempts);

@@ -71,9 +71,10 @@ pub(super) fn kinds<'a>(
             problem = problem.max(Some(why));
             continue;
         }
-        let model = match by_model && device != CPU {
-            true => gpu::model(labels, device),
-            false => "",
+        let model = if by_model && device != CPU {
+            gpu::model(labels, device)
+        } else {
+            ""
         };
         let (units, needed): (Vec<Unit>, usize) = match resources.gpu {
             0.0 => (singly(slots).collect(), resources.slots.max(1).into()),
@@ -91,18 +92,20 @@ pub(super) fn kinds<'a>(
         }
     }
     kinds.retain(|kind| kind.units.len() >= kind.needed);
-    match kinds.is_empty() {
-        true => Err(problem.unwrap_or_else(|| lack_of_device(spec))),
-        false => Ok(kinds),
+    if kinds.is_empty() {
+        Err(problem.unwrap_or_else(|| lack_of_device(spec)))
+    } else {
+        Ok(kinds)
     }
 }
 
 impl<'a> Kind<'a> {
     /// How many members fit if nothing else runs. Memory is not counted.
     pub fn members_max(&self, spec: &Spec, any_slots: bool) -> usize {
-        let members = match any_slots || self.needed == 1 {
-            true => self.units.len() / self.needed,
-            false => combine(&self.units, self.needed, false).len(),
+        let members = if any_slots || self.needed == 1 {
+            self.units.len() / self.needed
+        } else {
+            combine(&self.units, self.needed, false).len()
         };
         members.min(members_in_share(spec, 100))
     }
@@ -123,14 +126,16 @@ impl<'a> Kind<'a> {
             return Vec::new();
         }
         let taken = |unit: &Unit| load.gpu_percent(slot_id(worker, unit.start));
-        let gpu_percent_left = match shares_gpu(spec) {
-            true => 100_u64.saturating_sub(self.units.iter().map(taken).sum()),
-            false => 100,
+        let gpu_percent_left = if shares_gpu(spec) {
+            100_u64.saturating_sub(self.units.iter().map(taken).sum())
+        } else {
+            100
         };
         let is_idle_gpu = |slot: &usize| worker.slots[*slot].device != CPU && attempts(*slot) == 0;
-        let idle_gpu_slots = match spec.resources.gpu > 0.0 {
-            true => (0..worker.slots.len()).filter(is_idle_gpu).count(),
-            false => 0,
+        let idle_gpu_slots = if spec.resources.gpu > 0.0 {
+            (0..worker.slots.len()).filter(is_idle_gpu).count()
+        } else {
+            0
         };
         let free = |slots: Vec<Slot>| {
             let worker = worker.worker;
@@ -180,9 +185,10 @@ pub(super) fn members_in_memory(spec: &Spec, bytes: u64) -> usize {
 
 /// How many members fit into a part of a GPU, if they share it.
 fn members_in_share(spec: &Spec, percent: u64) -> usize {
-    match shares_gpu(spec) {
-        true => (percent / u64::from(spec.resources.gpu_percent())) as usize,
-        false => usize::MAX,
+    if shares_gpu(spec) {
+        (percent / u64::from(spec.resources.gpu_percent())) as usize
+    } else {
+        usize::MAX
     }
 }
 
@@ -194,9 +200,10 @@ fn shares_gpu(spec: &Spec) -> bool {
 /// always find slots.
 fn part_of(spec: &Spec, slots: usize) -> usize {
     let resources = &spec.resources;
-    match resources.gpu_in_percent {
-        true => (resources.gpu_percent() as usize * slots / 100).max(1),
-        false => (resources.gpu * slots as f64).ceil() as usize,
+    if resources.gpu_in_percent {
+        (resources.gpu_percent() as usize * slots / 100).max(1)
+    } else {
+        (resources.gpu * slots as f64).ceil() as usize
     }
 }
 

@@ -116,14 +116,15 @@ fn suitable_pools(demand: &Demand, supplies: &[Supply<'_>]) -> Vec<Suitable> {
 
 fn take_present(demand: &Demand, machine: &Machine, load: &mut Load, wanted: usize) -> usize {
     let has_time = machine.time.is_none_or(|t| t.is_enough(demand.save_ms));
-    match has_time {
-        true => take_free(
+    if has_time {
+        take_free(
             &demand.spec,
             (&machine.info, machine.abilities),
             load,
             wanted,
-        ),
-        false => 0,
+        )
+    } else {
+        0
     }
 }
 

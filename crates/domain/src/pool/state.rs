@@ -248,9 +248,10 @@ impl Pool {
         let under_way = self.count(Job::is_under_way);
         self.cancel_surplus(now, under_way.saturating_sub(wanted));
         // After a pause, one job shows whether the pool works again.
-        let under_way_max = match self.failures.count >= FAILURES_MAX {
-            true => 1,
-            false => UNDER_WAY_MAX.max(self.count(|job| job.has_worker)),
+        let under_way_max = if self.failures.count >= FAILURES_MAX {
+            1
+        } else {
+            UNDER_WAY_MAX.max(self.count(|job| job.has_worker))
         };
         // A failure that is not counted yet may be the one that pauses the pool.
         let is_failing = self.count(|job| job.failure.is_some()) > 0;

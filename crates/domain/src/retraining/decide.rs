@@ -212,26 +212,28 @@ fn describe_end(sweep: &Sweep) -> String {
 fn start_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
     if let Some(comparison) = retraining.comparison.as_ref().filter(|c| !c.is_better()) {
         let metric = &comparison.metric;
-        return Err(match comparison.is_worse() {
-            true => format!("the new model has a worse {metric}"),
-            false => format!(
+        return Err(if comparison.is_worse() {
+            format!("the new model has a worse {metric}")
+        } else {
+            format!(
                 "the held-out rows cannot tell the two models apart by their {metric}, so the served one stays"
-            ),
+            )
         });
     }
     let is_search = retraining.state == State::Chosen;
     let purpose = if is_search { "search" } else { "refit" };
     if let Some(sweep) = now.sweep(retraining, purpose) {
         let name = Some(sweep.name.clone());
-        return Ok(Some(Step::Store(match is_search {
-            true => Retraining {
+        return Ok(Some(Step::Store(if is_search {
+            Retraining {
                 sweep: name,
                 ..retraining.in_state(State::Searching)
-            },
-            false => Retraining {
+            }
+        } else {
+            Retraining {
                 refit: name,
                 ..retraining.in_state(State::Refitting)
-            },
+            }
         })));
     }
     let unreadable = || format!("a worker has sent a spec for the {purpose} that cannot be read");

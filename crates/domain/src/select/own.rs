@@ -34,9 +34,10 @@ impl Asker {
         }
         let (word, rest) = split(text);
         let sweep = self.newest(cluster)?;
-        let start = match rest.starts_with('/') {
-            true => sweep.name.clone(),
-            false => sweep.label_of(in_sweep(cluster, sweep.id, word)?.number),
+        let start = if rest.starts_with('/') {
+            sweep.name.clone()
+        } else {
+            sweep.label_of(in_sweep(cluster, sweep.id, word)?.number)
         };
         Ok(start + rest)
     }

@@ -141,15 +141,15 @@ pub fn provenance(
     let program = spec.program.as_deref();
     let is_replaced = sweep.has_replaced_program_of(trial);
     let files = stored_files(sweep, trial, is_hidden);
-    let commit = origin
-        .and_then(|origin| origin.git.as_ref())
-        .map(|git| match git.dirty {
-            _ if sweep.has_replaced_program() && !is_replaced => {
-                format!("{} with the changes of a retry", git.commit)
-            }
-            true => format!("{} with changes", git.commit),
-            false => git.commit.clone(),
-        });
+    let commit = origin.and_then(|origin| origin.git.as_ref()).map(|git| {
+        if sweep.has_replaced_program() && !is_replaced {
+            format!("{} with the changes of a retry", git.commit)
+        } else if git.dirty {
+            format!("{} with changes", git.commit)
+        } else {
+            git.commit.clone()
+        }
+    });
     // A program that is only offered a seed may use another one.
     let is_seed_passed = trial.parameters.contains_key("seed")
         || program.is_none_or(|program| program.command.iter().any(|word| word.contains("{seed}")));

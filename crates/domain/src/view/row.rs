@@ -70,9 +70,12 @@ impl TrialRow {
     /// ones, the lower number comes first.
     pub fn compare(&self, other: &TrialRow, goal: Goal) -> Ordering {
         let is_infeasible = |row: &TrialRow| row.feasible == Some(false);
-        let violation = |row: &TrialRow| match is_infeasible(row) {
-            true => row.violation.unwrap_or(f64::INFINITY),
-            false => 0.0,
+        let violation = |row: &TrialRow| {
+            if is_infeasible(row) {
+                row.violation.unwrap_or(f64::INFINITY)
+            } else {
+                0.0
+            }
         };
         let value = |row: &TrialRow| row.value.unwrap_or(f64::NAN);
         let by_presence = self.value.is_none().cmp(&other.value.is_none());
@@ -159,14 +162,15 @@ fn not_kept(sweep: &Sweep, trial: &Trial) -> Vec<String> {
     let loss = weights::loss(trial).filter(|_| sweep.spec.program.is_some());
     let note = |cause| {
         let worker = trial.history.last().map_or("", |last| &last.worker);
-        let fate = match sweep.has_delivered(trial) {
-            true => format!(
+        let fate = if sweep.has_delivered(trial) {
+            format!(
                 "what its worker still had is in the artifacts below attempt-{}",
                 trial.attempt.0
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "its files are in the data folder of {worker}, and are stored when a worker starts there"
-            ),
+            )
         };
         format!("its last attempt was lost ({cause}): {fate}")
     };

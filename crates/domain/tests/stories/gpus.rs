@@ -40,9 +40,10 @@ fn check(gpus: &[GpuSupport], rest: &str, expected: &str) {
     let attempts = story.cluster.worker(WorkerId(1)).unwrap().attempts();
     let slots: Vec<String> = attempts.map(|(slot, _)| slot.0.to_string()).collect();
     let sweep = story.cluster.sweep(SweepId(0)).unwrap();
-    let found = match slots.is_empty() {
-        true => story.leader.why_sweep(&story.cluster, sweep).unwrap(),
-        false => slots.join(" "),
+    let found = if slots.is_empty() {
+        story.leader.why_sweep(&story.cluster, sweep).unwrap()
+    } else {
+        slots.join(" ")
     };
     assert_eq!(found, expected);
 }

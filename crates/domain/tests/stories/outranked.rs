@@ -32,9 +32,10 @@ fn text(keep: &str, trials: u32, search: &[&str]) -> String {
          parameters: {{ {name}: {{ min: 0.0, max: 1.0 }} }}\n  {}\n",
         search.join("\n  ")
     );
-    match is_program {
-        true => program(&rest),
-        false => super::noop(&rest),
+    if is_program {
+        program(&rest)
+    } else {
+        super::noop(&rest)
     }
 }
 

@@ -78,9 +78,10 @@ fn place_of(story: &Story, number: usize) -> String {
         let name = |device: &&str| device.replace("cuda:", &format!("{}.", place.worker.0));
         gpus.extend(devices.iter().map(name));
     }
-    match gpus.is_empty() {
-        true => story.leader.why_sweep(cluster, sweep).unwrap(),
-        false => gpus.join(" "),
+    if gpus.is_empty() {
+        story.leader.why_sweep(cluster, sweep).unwrap()
+    } else {
+        gpus.join(" ")
     }
 }
 
@@ -336,9 +337,10 @@ fn check_fleet(cluster: &Cluster, machines: &[&str], submitted: &[Wish], next: W
     }
     let mut attempts: Vec<_> = attempts.into_values().collect();
     let taken = count_taken(machines, &attempts);
-    let expected = match fits_one_model(next, machines, &vec![Taken::default(); taken.len()]) {
-        true => fits_one_model(next, machines, &taken),
-        false => fits(next, machines, &taken, None),
+    let expected = if fits_one_model(next, machines, &vec![Taken::default(); taken.len()]) {
+        fits_one_model(next, machines, &taken)
+    } else {
+        fits(next, machines, &taken, None)
     };
     let spec: Spec = spec::check(job(0, &next.resources()).as_bytes(), &[]).unwrap();
     let starts = decide_starts(cluster, |_| Abilities::ALL, &spec, &load, false, |_| true);

@@ -47,16 +47,17 @@ fn check(story: &mut Story, events: &[WorkerEvent], waiting: &[u64], expected: &
     story.text.clear();
     for (sequence, event) in (1..).zip(events.iter().cloned()) {
         let worker = WORKER;
-        story.lead(match waiting.contains(&sequence) {
-            true => Input::EventWaits {
+        story.lead(if waiting.contains(&sequence) {
+            Input::EventWaits {
                 worker,
                 sequence,
                 event,
-            },
-            false => Input::Events {
+            }
+        } else {
+            Input::Events {
                 worker,
                 events: vec![(sequence, event)],
-            },
+            }
         });
     }
     let lines = story.text.lines();

@@ -16,9 +16,10 @@ const FULL: &str = "the disk of worker w1 is full or read-only (/data: no space)
 
 fn submit(story: &mut Story, name: &str, resources: &str) {
     let rest = format!("resources: {{ {resources} }}\n");
-    let spec = match resources.contains("slots") {
-        true => program(&rest),
-        false => noop(&rest),
+    let spec = if resources.contains("slots") {
+        program(&rest)
+    } else {
+        noop(&rest)
     };
     story.submit(&spec.replace("name: story", &format!("name: {name}")));
 }

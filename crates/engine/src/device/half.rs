@@ -28,11 +28,12 @@ pub(crate) fn format(precision: Precision, device: &Device) -> Result<Option<Flo
         Precision::Bf16 => (FloatDType::BF16, "bf16"),
         Precision::F16 => (FloatDType::F16, "f16"),
     };
-    match device.supports_dtype(format) {
-        true => Ok(Some(format)),
-        false => Err(format!(
+    if device.supports_dtype(format) {
+        Ok(Some(format))
+    } else {
+        Err(format!(
             "train.precision: this device does not compute in {name}"
-        )),
+        ))
     }
 }
 

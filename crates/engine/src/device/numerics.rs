@@ -84,9 +84,10 @@ fn instruction_set() -> &'static str {
 /// burn's matrix product has kernels of its own for processors that compute in f16.
 #[cfg(target_arch = "aarch64")]
 fn instruction_set() -> &'static str {
-    match std::arch::is_aarch64_feature_detected!("fp16") {
-        true => "neon_fp16",
-        false => "neon",
+    if std::arch::is_aarch64_feature_detected!("fp16") {
+        "neon_fp16"
+    } else {
+        "neon"
     }
 }
 

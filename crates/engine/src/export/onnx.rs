@@ -291,13 +291,12 @@ fn transformer(
     let pad = builder.ints(&[PAD.into()]);
     let is_pad = builder.op("Equal", &[tokens, &pad], &[]);
     let is_causal = *output == OutputShape::NextByte;
-    let mask = match is_causal {
-        true => {
-            let later = (0..context).flat_map(|row| (0..context).map(move |column| column > row));
-            let later: Vec<bool> = later.collect();
-            builder.booleans(&[1, 1, context, context], &later)
-        }
-        false => builder.reshape(&is_pad, &[-1, 1, 1, context]),
+    let mask = if is_causal {
+        let later = (0..context).flat_map(|row| (0..context).map(move |column| column > row));
+        let later: Vec<bool> = later.collect();
+        builder.booleans(&[1, 1, context, context], &later)
+    } else {
+        builder.reshape(&is_pad, &[-1, 1, 1, context])
     };
     for layer in 0.. {
         let layer = format!("encoder.layers.{layer}");
@@ -400,9 +399,10 @@ fn add_outputs(
     let add_output = |builder: &mut Builder<'_>, value: &str, name: &str, kind, shape: &[i64]| {
         // A column may already have this name.
         let is_taken = builder.graph.input.iter().any(|input| input.name == name);
-        let name = match is_taken {
-            true => format!("predicted_{name}"),
-            false => name.to_owned(),
+        let name = if is_taken {
+            format!("predicted_{name}")
+        } else {
+            name.to_owned()
         };
         builder.copy_as(value, &name);
         builder

@@ -117,20 +117,20 @@ fn add_product(
     // A group of rows is stored together, if they are packed column by column.
     let mut values = vec![0.0; left.rows.len().next_multiple_of(GROUP_ROWS) * pairs];
     let is_by_column = left.is_by_column();
-    let (rows, places) = match is_by_column {
-        true => {
-            let place = |row| row / GROUP_ROWS * GROUP_ROWS * pairs + row % GROUP_ROWS;
-            let rows = (0..left.rows.len()).map(place).collect();
-            (rows, offsets(pairs, GROUP_ROWS))
-        }
-        false => (offsets(left.rows.len(), pairs), offsets(pairs, 1)),
+    let (rows, places) = if is_by_column {
+        let place = |row| row / GROUP_ROWS * GROUP_ROWS * pairs + row % GROUP_ROWS;
+        let rows = (0..left.rows.len()).map(place).collect();
+        (rows, offsets(pairs, GROUP_ROWS))
+    } else {
+        (offsets(left.rows.len(), pairs), offsets(pairs, 1))
     };
     let mut right_pairs = vec![0.0; pairs * right.width];
     for (index, columns) in left.columns.chunks(BLOCK_DEPTH).enumerate() {
         let block = Matrix { columns, ..left };
-        match is_by_column {
-            true => pack_columns(block, values.chunks_mut(GROUP_ROWS * pairs)),
-            false => pack_rows(block, values.chunks_mut(pairs)),
+        if is_by_column {
+            pack_columns(block, values.chunks_mut(GROUP_ROWS * pairs));
+        } else {
+            pack_rows(block, values.chunks_mut(pairs));
         }
         let left = Matrix {
             values: &values,

@@ -116,9 +116,10 @@ pub(super) fn product<T: Number>(
     bias: Option<&[f32]>,
 ) -> Vec<T> {
     let shape = [left.rows.len(), right.width];
-    let threads = match shape[0] * shape[1] * right.depth < PARALLEL_MIN {
-        true => 1,
-        false => rayon::current_num_threads(),
+    let threads = if shape[0] * shape[1] * right.depth < PARALLEL_MIN {
+        1
+    } else {
+        rayon::current_num_threads()
     };
     // Each sum starts at zero, which turns a bias of -0 into 0.
     let bias = column_sums(bias.into_iter(), right.width);

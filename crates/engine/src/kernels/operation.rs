@@ -212,9 +212,10 @@ fn on_cpu(kind: DispatchTensorKind) -> BackendTensor<Flex> {
 }
 
 fn fit(tensor: FlexTensor, shape: Shape, format: DType) -> FlexTensor {
-    match tensor.shape() == shape {
-        true => convert(tensor, format),
-        false => convert(Flex::float_reshape(tensor, shape), format),
+    if tensor.shape() == shape {
+        convert(tensor, format)
+    } else {
+        convert(Flex::float_reshape(tensor, shape), format)
     }
 }
 

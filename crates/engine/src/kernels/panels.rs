@@ -98,9 +98,12 @@ pub(super) fn with_panels(block: Dense<'_>, work: impl FnOnce(&[Line])) {
 fn pack(block: Dense<'_>, lines: &mut [Line]) {
     vectorized(
         #[inline(always)]
-        || match block.is_transposed {
-            false => pack_rows(block, lines),
-            true => pack_columns(block, lines),
+        || {
+            if block.is_transposed {
+                pack_columns(block, lines)
+            } else {
+                pack_rows(block, lines)
+            }
         },
     );
 }
@@ -123,9 +126,12 @@ fn pack_rows(block: Dense<'_>, lines: &mut [Line]) {
 fn pack_columns(block: Dense<'_>, lines: &mut [Line]) {
     static ZEROS: [f32; BLOCK_DEPTH] = [0.0; BLOCK_DEPTH];
     for (first, lines) in (0..).step_by(LANES).zip(lines.chunks_mut(block.depth)) {
-        let columns: [&[f32]; LANES] = from_fn(|lane| match first + lane < block.width {
-            true => block.stored(first + lane),
-            false => &ZEROS[..block.depth],
+        let columns: [&[f32]; LANES] = from_fn(|lane| {
+            if first + lane < block.width {
+                block.stored(first + lane)
+            } else {
+                &ZEROS[..block.depth]
+            }
         });
         let (squares, rest) = lines.as_chunks_mut::<LANES>();
         for (row, line) in (squares.len() * LANES..).zip(rest) {

@@ -111,9 +111,10 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
         if narrow::is_faster(&operands) {
             return self.add_in_place(operands);
         }
-        match operands.left.is_by_column() {
-            true => self.add_by_columns(operands.left, operands.right, operands.output),
-            false => self.add_by_rows(operands.left, operands.right, operands.output),
+        if operands.left.is_by_column() {
+            self.add_by_columns(operands.left, operands.right, operands.output);
+        } else {
+            self.add_by_rows(operands.left, operands.right, operands.output);
         }
     }
 

@@ -23,9 +23,10 @@ impl Random {
         let mut drawn = Vec::with_capacity(wanted);
         let mut others = Vec::new();
         for number in 0..count {
-            match self.below(count - number) < wanted - drawn.len() {
-                true => drawn.push(number),
-                false => others.push(number),
+            if self.below(count - number) < wanted - drawn.len() {
+                drawn.push(number);
+            } else {
+                others.push(number);
             }
         }
         (drawn, others)

@@ -71,9 +71,10 @@ impl RowSample {
             self.target = BatchTarget::Classes(Vec::new());
         }
         for (row, values) in values.chunks_exact(self.inputs).enumerate() {
-            let place = match self.seen < self.rows_max {
-                true => self.seen,
-                false => self.random.below(self.seen + 1),
+            let place = if self.seen < self.rows_max {
+                self.seen
+            } else {
+                self.random.below(self.seen + 1)
             };
             self.seen += 1;
             if place >= self.rows_max {

@@ -292,9 +292,10 @@ fn unstandardize(values: &[f32], output: &OutputShape) -> Vec<f64> {
         return Vec::new();
     };
     let exact = values.iter().map(|value| f64::from(*value) * std + mean);
-    match output.needs_f64() {
-        true => exact.collect(),
-        false => exact.map(|value| f64::from(value as f32)).collect(),
+    if output.needs_f64() {
+        exact.collect()
+    } else {
+        exact.map(|value| f64::from(value as f32)).collect()
     }
 }
 

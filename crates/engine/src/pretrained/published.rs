@@ -113,14 +113,15 @@ impl<'a> PublishedFile<'a> {
             return Err(SavedError::Missing { part, name });
         };
         let is_float = matches!(tensor.dtype(), Dtype::F32 | Dtype::F16 | Dtype::BF16);
-        match is_float && tensor.shape() == expected {
-            true => Ok(found),
-            false => Err(SavedError::Shape {
+        if is_float && tensor.shape() == expected {
+            Ok(found)
+        } else {
+            Err(SavedError::Shape {
                 part,
                 name,
                 found: format!("{:?} {:?}", tensor.dtype(), tensor.shape()),
                 expected: format!("F32 {expected:?}"),
-            }),
+            })
         }
     }
 

@@ -61,16 +61,17 @@ impl Resnet {
             let stride = if is_first && stage > 0 { 2 } else { 1 };
             let inputs = std::mem::replace(&mut inputs, outputs);
             Block {
-                convs: match sizes.bottleneck {
-                    true => vec![
+                convs: if sizes.bottleneck {
+                    vec![
                         conv(1, [inputs, inner], 1),
                         conv(3, [inner, inner], stride),
                         conv(1, [inner, outputs], 1),
-                    ],
-                    false => vec![
+                    ]
+                } else {
+                    vec![
                         conv(3, [inputs, inner], stride),
                         conv(3, [inner, outputs], 1),
-                    ],
+                    ]
                 },
                 downsample: (stride > 1 || inputs != outputs)
                     .then(|| conv(1, [inputs, outputs], stride)),
@@ -179,9 +180,10 @@ impl Net for Resnet {
 
 impl Body for Resnet {
     fn published_name(&self, path: &str) -> String {
-        match self.has_timm_names {
-            true => timm_name(path),
-            false => transformers_name(path),
+        if self.has_timm_names {
+            timm_name(path)
+        } else {
+            transformers_name(path)
         }
     }
 

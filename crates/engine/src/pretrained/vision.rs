@@ -83,9 +83,10 @@ fn bicubic(from: usize, to: usize) -> Vec<f32> {
         let centre = (at as f64 + 0.5) * from as f64 / to as f64 - 0.5;
         for source in [-1.0, 0.0, 1.0, 2.0].map(|step| centre.floor() + step) {
             let x = (source - centre).abs();
-            let weight = match x <= 1.0 {
-                true => ((A + 2.0) * x - (A + 3.0)) * x * x + 1.0,
-                false => A * (((x - 5.0) * x + 8.0) * x - 4.0),
+            let weight = if x <= 1.0 {
+                ((A + 2.0) * x - (A + 3.0)) * x * x + 1.0
+            } else {
+                A * (((x - 5.0) * x + 8.0) * x - 4.0)
             };
             row[(source.max(0.0) as usize).min(from - 1)] += weight as f32;
         }

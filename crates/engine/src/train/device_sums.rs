@@ -29,9 +29,12 @@ impl DeviceSums {
     /// # Errors
     /// The device cannot be read.
     pub fn read(&self, piece: Range<usize>) -> Result<Vec<f32>, TrainError> {
-        let read = |tensor: &Tensor<1>, start, end| match start < end {
-            true => read_floats(tensor.clone().narrow(0, start, end - start)),
-            false => Ok(Vec::new()),
+        let read = |tensor: &Tensor<1>, start, end| {
+            if start < end {
+                read_floats(tensor.clone().narrow(0, start, end - start))
+            } else {
+                Ok(Vec::new())
+            }
         };
         let mut values = read(&self.gradient, piece.start, piece.end.min(self.parameters))?;
         if let Some(statistics) = &self.statistics {

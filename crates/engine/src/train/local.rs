@@ -236,16 +236,18 @@ struct WeightsOnly<'a> {
 impl Sink for WeightsOnly<'_> {
     fn begin(&mut self, part: SavedPart) -> io::Result<()> {
         self.is_weights = part == SavedPart::Weights;
-        match self.is_weights {
-            true => self.sink.begin(part),
-            false => Ok(()),
+        if self.is_weights {
+            self.sink.begin(part)
+        } else {
+            Ok(())
         }
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        match self.is_weights {
-            true => self.sink.write(bytes),
-            false => Ok(()),
+        if self.is_weights {
+            self.sink.write(bytes)
+        } else {
+            Ok(())
         }
     }
 }

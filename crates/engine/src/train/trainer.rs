@@ -297,9 +297,10 @@ impl ShardGradient {
         grad_norm: f64,
         lr: f64,
     ) -> StepReport {
-        let tally = match report {
-            true => self.tally.clone(),
-            false => Vec::new(),
+        let tally = if report {
+            self.tally.clone()
+        } else {
+            Vec::new()
         };
         StepReport {
             loss: report.then(|| self.loss / self.weight),

@@ -218,12 +218,13 @@ impl Rows {
             &GrowPolicy::DepthWise,
             self.tiles.as_ref(),
         );
-        let nodes = grown.nodes.iter().map(|node| match node.is_leaf {
-            true => Node {
-                value: node.weight_value,
-                ..Node::default()
-            },
-            false => {
+        let nodes = grown.nodes.iter().map(|node| {
+            if node.is_leaf {
+                Node {
+                    value: node.weight_value,
+                    ..Node::default()
+                }
+            } else {
                 let cuts = self.cuts.get_col(node.split_feature);
                 let cut = cuts.partition_point(|cut| *cut < node.split_value);
                 Node {

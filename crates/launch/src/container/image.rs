@@ -191,9 +191,10 @@ impl Images<'_> {
             return Ok(found);
         }
         eprintln!("downloading the image {exact}");
-        match is_apptainer {
-            true => drop(self.build(&exact, &format!("docker://{exact}"), None, Some(digest))?),
-            false => self.pull(&exact)?,
+        if is_apptainer {
+            drop(self.build(&exact, &format!("docker://{exact}"), None, Some(digest))?);
+        } else {
+            self.pull(&exact)?;
         }
         find()?.ok_or_else(|| format!("{exact} is missing after its download"))
     }

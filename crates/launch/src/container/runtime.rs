@@ -215,9 +215,10 @@ pub fn run(mut command: Command, may_wait: &dyn Fn() -> bool) -> io::Result<Answ
     }
     let errors = read(&mut errors)?;
     let words: Vec<&str> = errors.split_whitespace().collect();
-    Ok(Err(match words.is_empty() {
-        true => status.to_string(),
-        false => words.join(" "),
+    Ok(Err(if words.is_empty() {
+        status.to_string()
+    } else {
+        words.join(" ")
     }))
 }
 

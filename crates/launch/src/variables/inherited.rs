@@ -72,9 +72,10 @@ pub(super) fn inherited(
         let is_portable = SETTINGS.contains(&name)
             || is_of_network(name)
             || PROXIES.contains(&name.to_ascii_lowercase().as_str());
-        match has_container {
-            true => is_portable || (is_named && !has_path(value)),
-            false => is_portable || is_named || is_of_machine,
+        if has_container {
+            is_portable || (is_named && !has_path(value))
+        } else {
+            is_portable || is_named || is_of_machine
         }
     });
     for (name, value) in &mut variables {

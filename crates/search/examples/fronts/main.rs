@@ -168,9 +168,10 @@ fn main() {
     let optuna = ["nsga2", "tpe", "gp"].map(Kind::Optuna);
     for kind in ours.map(Kind::Ours).into_iter().chain(optuna) {
         let text = kind.name();
-        let is_selected = match filter.is_empty() {
-            true => matches!(kind, Kind::Ours(_)),
-            false => filter.split(',').any(|name| name == text),
+        let is_selected = if filter.is_empty() {
+            matches!(kind, Kind::Ours(_))
+        } else {
+            filter.split(',').any(|name| name == text)
         };
         if !is_selected {
             continue;

@@ -149,9 +149,10 @@ impl<'a> Sample<'a> {
             losses: Vec::with_capacity(rows.len()),
         };
         for i in 0..rows.len() {
-            let drawn = match i % 2 == 0 && !representative.is_empty() {
-                true => representative[random_below(representative.len(), rng)],
-                false => random_below(rows.len(), rng),
+            let drawn = if i % 2 == 0 && !representative.is_empty() {
+                representative[random_below(representative.len(), rng)]
+            } else {
+                random_below(rows.len(), rng)
             };
             let row = rows[drawn].iter().zip(dimensions);
             let point =

@@ -88,15 +88,16 @@ fn events_of(number: u32, outcome: &Outcome, objectives: usize) -> Vec<Event> {
         }
         let value = values.first().copied().unwrap_or(0.0);
         let first = Event::Observed { number, at, value };
-        let vector = match at > outcome.infeasible_from as u64 {
-            true => Event::Violated {
+        let vector = if at > outcome.infeasible_from as u64 {
+            Event::Violated {
                 number,
                 at,
                 value,
                 violation: at as f64,
                 before: at % 2 == 0,
-            },
-            false => Event::ObservedAll { number, at, values },
+            }
+        } else {
+            Event::ObservedAll { number, at, values }
         };
         [first, vector]
     });
@@ -300,9 +301,10 @@ proptest! {
     ) {
         let parameter = |name: &str| Parameter {
             name: name.to_owned(),
-            range: match finite {
-                true => Range::Integer { min: 0, max: 7, log: false },
-                false => Range::Real { min: 0.0, max: 7.0, log: false },
+            range: if finite {
+                Range::Integer { min: 0, max: 7, log: false }
+            } else {
+                Range::Real { min: 0.0, max: 7.0, log: false }
             },
             when: vec![],
         };

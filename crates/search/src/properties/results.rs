@@ -45,15 +45,18 @@ pub(super) fn outcomes(count: usize) -> impl Strategy<Value = Vec<Outcome>> {
 
 fn events_of(number: u32, outcome: &Outcome) -> Vec<Event> {
     let values = outcome.values.iter().zip(1..);
-    let observed = values.map(|(&value, at)| match at > outcome.infeasible_from as u64 {
-        true => Event::Violated {
-            number,
-            at,
-            value,
-            violation: at as f64,
-            before: at % 2 == 0,
-        },
-        false => Event::Observed { number, at, value },
+    let observed = values.map(|(&value, at)| {
+        if at > outcome.infeasible_from as u64 {
+            Event::Violated {
+                number,
+                at,
+                value,
+                violation: at as f64,
+                before: at % 2 == 0,
+            }
+        } else {
+            Event::Observed { number, at, value }
+        }
     });
     let ended = outcome.ending.map(|ending| Event::Ended { number, ending });
     observed.chain(ended).collect()

@@ -29,9 +29,10 @@ pub(super) fn check(root: &Node, space: &Space) -> Result<(), Vec<RequireError>>
         checker.fail(root, RequireProblem::Constant);
     }
     checker.errors.sort_by_key(|error| error.at);
-    match checker.errors.is_empty() {
-        true => Ok(()),
-        false => Err(checker.errors),
+    if checker.errors.is_empty() {
+        Ok(())
+    } else {
+        Err(checker.errors)
     }
 }
 
@@ -88,9 +89,10 @@ impl Checker<'_> {
         let text = Value::Text(name.to_owned());
         let is_value = |p: &Parameter| p.range.contains(&text);
         let name = name.to_owned();
-        let problem = match self.space.parameters().iter().any(is_value) {
-            true => RequireProblem::UnquotedText { name },
-            false => RequireProblem::UnknownParameter { name },
+        let problem = if self.space.parameters().iter().any(is_value) {
+            RequireProblem::UnquotedText { name }
+        } else {
+            RequireProblem::UnknownParameter { name }
         };
         self.fail(node, problem);
         None
@@ -174,9 +176,10 @@ fn range_type(range: &Range) -> Type {
     };
     let mut types = values.iter().map(value_type);
     let first = types.next().unwrap_or(Type::Mixed);
-    match types.all(|other| other == first) {
-        true => first,
-        false => Type::Mixed,
+    if types.all(|other| other == first) {
+        first
+    } else {
+        Type::Mixed
     }
 }
 

@@ -119,9 +119,12 @@ fn distance(order: Order, left: &Value, right: &Value) -> f64 {
         Order::Greater => (a > b, b - a),
         Order::GreaterEqual => (a >= b, b - a),
     };
-    match holds {
-        true => 0.0,
-        false if gap.is_nan() => f64::INFINITY, // the difference of two infinities
-        false => gap.max(f64::MIN_POSITIVE),
+    if holds {
+        0.0
+    } else if gap.is_nan() {
+        // the difference of two infinities
+        f64::INFINITY
+    } else {
+        gap.max(f64::MIN_POSITIVE)
     }
 }

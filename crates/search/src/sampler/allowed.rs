@@ -66,9 +66,10 @@ impl Allowed {
                 let is_allowed = |point: &Assignment| allowed.require.allow(point);
                 let given = Assignment::new();
                 let point = random::draw(space, &given, seed, 0, DRAWS_MAX, is_allowed);
-                match allowed.require.allow(&point) {
-                    true => Ok(allowed),
-                    false => Err(SamplerError::NoAllowedPointFound { draws: DRAWS_MAX }),
+                if allowed.require.allow(&point) {
+                    Ok(allowed)
+                } else {
+                    Err(SamplerError::NoAllowedPointFound { draws: DRAWS_MAX })
                 }
             }
         }

@@ -74,10 +74,10 @@ pub(super) fn choose_front(dimensions: usize, valued: usize, running: usize) -> 
         return Method::Sobol;
     }
     let suits_gp = dimensions <= GP_DIMENSIONS_MAX && running <= gp::RUNNING_MAX;
-    match valued <= GP_TRIALS_MAX {
-        true if suits_gp => Method::Gp,
-        true => Method::Tpe,
-        false => Method::Nsga2,
+    if valued <= GP_TRIALS_MAX {
+        if suits_gp { Method::Gp } else { Method::Tpe }
+    } else {
+        Method::Nsga2
     }
 }
 

@@ -95,9 +95,10 @@ fn edges(range: &Range, count: usize) -> Vec<f64> {
         .map(|i| range.interval_start(i as u128))
         .collect();
     // On a logarithmic scale beyond 2^53, neighbours round to the same float.
-    match edges.windows(2).all(|pair| pair[1] > pair[0]) {
-        true => edges,
-        false => (0..=count).map(|i| i as f64 / count as f64).collect(),
+    if edges.windows(2).all(|pair| pair[1] > pair[0]) {
+        edges
+    } else {
+        (0..=count).map(|i| i as f64 / count as f64).collect()
     }
 }
 

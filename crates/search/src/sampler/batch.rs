@@ -135,9 +135,10 @@ impl<'a> Batch<'a> {
         let sampler = self.sampler;
         let valued = self.history.valued();
         let running = self.history.pending_count() + self.points.len();
-        let space_filling = match sampler.axes.len() > SOBOL_DIMENSIONS_MAX {
-            true => Method::Random,
-            false => Method::Sobol,
+        let space_filling = if sampler.axes.len() > SOBOL_DIMENSIONS_MAX {
+            Method::Random
+        } else {
+            Method::Sobol
         };
         match sampler.kind {
             _ if self.started < sampler.start.len() => Method::Start,
@@ -351,9 +352,10 @@ impl<'a> Batch<'a> {
         let allowed = &self.sampler.allowed;
         let mut index = space.index_of(point)?;
         let size = space.indexed_points()?;
-        let checked_max = match allowed.restricts_points && !allowed.is_checked() {
-            true => UNTRIED_CHECKED_MAX,
-            false => 1,
+        let checked_max = if allowed.restricts_points && !allowed.is_checked() {
+            UNTRIED_CHECKED_MAX
+        } else {
+            1
         };
         for _ in 0..checked_max {
             let next = self.tried.next_untried(index);

@@ -378,9 +378,10 @@ mod tests {
                 let x = f64::from(number * 17 % 40) / 40.0;
                 let parameters = Assignment::from([("x".to_owned(), Value::Real(x))]);
                 sampler.observe(&Event::Created { number, parameters });
-                let ending = match failed.contains(&number) {
-                    true => Ending::Failed,
-                    false => Ending::Completed,
+                let ending = if failed.contains(&number) {
+                    Ending::Failed
+                } else {
+                    Ending::Completed
                 };
                 let values = [x, 1.0 - x][..goals.len()].to_vec();
                 let at = 1;

@@ -73,9 +73,10 @@ impl Prior {
             .take(IGNORED_FROM)
             .collect();
         let weighted = self.0.iter().map(|search| {
-            let trust = match current.len() < TRUSTED_BELOW {
-                true => 1.0,
-                false => search.agreement(context.axes, &current).max(0.0),
+            let trust = if current.len() < TRUSTED_BELOW {
+                1.0
+            } else {
+                search.agreement(context.axes, &current).max(0.0)
             };
             (fade_factor * trust, search)
         });

@@ -75,9 +75,10 @@ impl Auto {
         let verdict = self.asha.observe(event);
         let is_live = self.asha.target_of(number).is_some();
         let waits = self.asha.is_waiting(number);
-        match is_live && !waits {
-            true => self.training.insert(number),
-            false => self.training.remove(&number),
+        if is_live && !waits {
+            self.training.insert(number);
+        } else {
+            self.training.remove(&number);
         };
         if is_live && !was_waiting && (self.curves.observe(event).is_some() || waits) {
             self.choose(Some(number));

@@ -85,9 +85,10 @@ fn perturbed(range: &Range, old: &Value, perturb: f64, direction: u64) -> Value 
     match range {
         Range::Real { min, max, .. } => {
             let from = old.as_f64().unwrap_or(*min);
-            let value = match from == 0.0 {
-                true => max * change - min * change,
-                false => from * factor,
+            let value = if from == 0.0 {
+                max * change - min * change
+            } else {
+                from * factor
             };
             Value::Real(value.clamp(*min, *max))
         }
@@ -95,9 +96,10 @@ fn perturbed(range: &Range, old: &Value, perturb: f64, direction: u64) -> Value 
             let from = old.as_integer().unwrap_or(*min);
             let scaled = libm::round(from as f64 * factor) as i64; // the cast saturates
             let step = if up { 1 } else { -1 };
-            let value = match scaled == from {
-                true => from.saturating_add(step),
-                false => scaled,
+            let value = if scaled == from {
+                from.saturating_add(step)
+            } else {
+                scaled
             };
             Value::Int(value.clamp(*min, *max))
         }

@@ -108,9 +108,10 @@ impl Pbt {
         if is_new && member.phase == Phase::Training {
             member.last = Some(Score { at, rank });
         }
-        match at >= member.target && member.target < self.budget {
-            true => Verdict::Pause,
-            false => Verdict::Continue,
+        if at >= member.target && member.target < self.budget {
+            Verdict::Pause
+        } else {
+            Verdict::Continue
         }
     }
 

@@ -152,9 +152,10 @@ impl TrainedModel {
     /// # Errors
     /// Why it cannot.
     pub fn check_servable(&self) -> Result<(), Error> {
-        match self.is_program() {
-            true => self.serve_command().map(drop),
-            false => self.predictor(&self.labelled_columns()?).map(drop),
+        if self.is_program() {
+            self.serve_command().map(drop)
+        } else {
+            self.predictor(&self.labelled_columns()?).map(drop)
         }
     }
 
@@ -325,9 +326,10 @@ impl TrainedModel {
     /// The weights are damaged.
     pub fn predictor(&self, columns: &ModelColumns) -> Result<Predictor, Error> {
         let spec = self.spec()?;
-        let weights = match spec.embeds_columns() {
-            true => networks::detach(&self.weights),
-            false => self.weights[..].into(),
+        let weights = if spec.embeds_columns() {
+            networks::detach(&self.weights)
+        } else {
+            self.weights[..].into()
         };
         Predictor::open(&spec, &columns.input, &columns.output, &weights)
             .map_err(|e| Error::failed(format!("{} cannot be used: {e}", self.name)))

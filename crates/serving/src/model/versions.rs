@@ -135,9 +135,10 @@ pub async fn read_version(
     let text = read(DESCRIPTION).await?;
     let description: ModelDescription = serde_json::from_slice(&text)
         .map_err(|e| Error::failed(format!("the description of {model} cannot be read: {e}")))?;
-    let (weights, files) = match description.format == Some(ModelFormat::Program) {
-        true => (read(SAVED).await?, Some(read(FILES).await?)),
-        false => (read(WEIGHTS).await?, None),
+    let (weights, files) = if description.format == Some(ModelFormat::Program) {
+        (read(SAVED).await?, Some(read(FILES).await?))
+    } else {
+        (read(WEIGHTS).await?, None)
     };
     // The name of the folder is a digest of its content.
     let digest = Digest::of(&[&text[..], &weights[..]].concat());

@@ -20,22 +20,24 @@ impl Access {
     /// Why the request is refused.
     pub(super) fn check(&self, path: &str, headers: &HeaderMap) -> Result<(), Problem> {
         let Some(token) = &self.token else {
-            return match self.is_foreign(headers) {
-                false => Ok(()),
-                true => Err(Problem::new(
+            return if self.is_foreign(headers) {
+                Err(Problem::new(
                     StatusCode::FORBIDDEN,
                     "requests from other web pages are refused (see the header Origin): put the page and the server behind the same reverse proxy, or set BONFIRE_SERVE_TOKEN",
-                )),
+                ))
+            } else {
+                Ok(())
             };
         };
         let sent = text(headers, header::AUTHORIZATION.as_str()).strip_prefix("Bearer ");
         let sent = sent.unwrap_or_default().as_bytes();
-        match path.starts_with("/v2/health/") || token.as_bytes().ct_eq(sent).into() {
-            true => Ok(()),
-            false => Err(Problem::new(
+        if path.starts_with("/v2/health/") || token.as_bytes().ct_eq(sent).into() {
+            Ok(())
+        } else {
+            Err(Problem::new(
                 StatusCode::UNAUTHORIZED,
                 "missing or wrong token: send the header Authorization: Bearer TOKEN, with the token in BONFIRE_SERVE_TOKEN or the one that the server has printed",
-            )),
+            ))
         }
     }
 

@@ -205,14 +205,15 @@ impl ServedModel {
                 }
                 Input::Raw(rows)
             }
-            Some(encoder) => Input::Encoded(
-                match model.columns.encodings.iter().any(Encoding::is_slow) {
-                    true => encode_slowly(Arc::clone(encoder), rows).await?,
-                    false => encoder
+            Some(encoder) => {
+                Input::Encoded(if model.columns.encodings.iter().any(Encoding::is_slow) {
+                    encode_slowly(Arc::clone(encoder), rows).await?
+                } else {
+                    encoder
                         .encode(rows)
-                        .map_err(|e| Problem::bad_request(e.to_string()))?,
-                },
-            ),
+                        .map_err(|e| Problem::bad_request(e.to_string()))?
+                })
+            }
         };
         let predictions = self.compute(count, input).await?;
         model
@@ -299,9 +300,10 @@ fn run_batches(
                 let tries_each = inputs.len() > 1
                     && matches!(&engine, Engine::Program(program) if program.is_running());
                 for (input, reply) in inputs.iter().zip(replies) {
-                    let _ = reply.send(match tries_each {
-                        true => engine.predict(std::slice::from_ref(input)),
-                        false => Err(text.clone()),
+                    let _ = reply.send(if tries_each {
+                        engine.predict(std::slice::from_ref(input))
+                    } else {
+                        Err(text.clone())
                     });
                 }
             }

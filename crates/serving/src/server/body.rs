@@ -63,9 +63,10 @@ fn unpack(encoding: &str, body: &[u8], bytes_max: usize) -> Result<Vec<u8>, Prob
             "the Content-Encoding is {encoding}, but the body cannot be unpacked: {e}"
         ))
     })?;
-    match unpacked.len() > bytes_max {
-        true => Err(too_large("unpacked body", bytes_max)),
-        false => Ok(unpacked),
+    if unpacked.len() > bytes_max {
+        Err(too_large("unpacked body", bytes_max))
+    } else {
+        Ok(unpacked)
     }
 }
 

@@ -173,9 +173,10 @@ impl Follower {
     /// Serves the version of the alias, and that of a rollout.
     async fn switch(&mut self) -> Result<(), Error> {
         let versions = self.versions();
-        let rollout = match self.may_report {
-            true => self.rollout(versions.candidate.as_deref()).await?,
-            false => None,
+        let rollout = if self.may_report {
+            self.rollout(versions.candidate.as_deref()).await?
+        } else {
+            None
         };
         let found = find_version(&self.api, &self.model, &self.alias).await?;
         let is_new = |found: &Version| Some(VersionId::of(found)) != versions.current.model.id;
@@ -259,9 +260,10 @@ impl Follower {
 
     /// Reports the counts of all versions. If that fails, they are reported later.
     async fn report(&mut self) -> Result<(), Error> {
-        let sent = match self.may_report {
-            true => self.send_counts().await,
-            false => Ok(()),
+        let sent = if self.may_report {
+            self.send_counts().await
+        } else {
+            Ok(())
         };
         self.unless_forbidden(sent)?;
         // If nothing else refers to a version, it gets no more requests or labels.
@@ -279,9 +281,10 @@ impl Follower {
             let sent = async {
                 // After a restore of the fleet, another version may have this number.
                 let found = find_version(&self.api, &self.model, &model.version).await?;
-                match found.as_ref().map(VersionId::of) == model.id {
-                    true => self.api.change(Method::POST, &path, &report).await,
-                    false => Ok(()),
+                if found.as_ref().map(VersionId::of) == model.id {
+                    self.api.change(Method::POST, &path, &report).await
+                } else {
+                    Ok(())
                 }
             };
             // Nobody needs the counts of a deleted version, and they must not prevent the change to another one.

@@ -62,9 +62,10 @@ fn values_of(contents: InferTensorContents, values_max: usize) -> Result<Vec<Val
         .chain(contents.fp64_contents.into_iter().map(float))
         .take(values_max + 1)
         .collect();
-    match values.len() > values_max {
-        true => Err(TOO_MANY_VALUES.to_owned()),
-        false => Ok(values),
+    if values.len() > values_max {
+        Err(TOO_MANY_VALUES.to_owned())
+    } else {
+        Ok(values)
     }
 }
 

@@ -71,9 +71,10 @@ pub fn check_rows(count: usize) -> Result<(), String> {
 /// # Errors
 /// The id is too long.
 pub fn check_id(id: &str) -> Result<(), String> {
-    match id.len() <= ID_BYTES_MAX {
-        true => Ok(()),
-        false => Err(long_id()),
+    if id.len() <= ID_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(long_id())
     }
 }
 

@@ -46,9 +46,10 @@ fn on_free_port(ip: IpAddr, ports: Option<PortRange>) -> io::Result<TcpListener>
 
 /// `HOST:PORT`, with brackets around an IPv6 address.
 pub fn host_and_port(host: &str, port: u16) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 

@@ -210,13 +210,14 @@ impl Program {
         }
         let width = width(&self.columns.output);
         let numbers = flatten(&document["answers"]);
-        match numbers.len() == rows.len() * width {
-            true => Ok(numbers),
-            false => Err(format!(
+        if numbers.len() == rows.len() * width {
+            Ok(numbers)
+        } else {
+            Err(format!(
                 "the program returned {} numbers for {} rows; each row needs {width}",
                 numbers.len(),
                 rows.len()
-            )),
+            ))
         }
     }
 
@@ -277,15 +278,16 @@ fn columns(description: &Description) -> ModelColumns {
         },
     };
     let encodings: Vec<Encoding> = description.columns.iter().map(encoding).collect();
-    let output = match description.classes.is_empty() {
-        true => OutputShape::Value {
+    let output = if description.classes.is_empty() {
+        OutputShape::Value {
             mean: 0.0,
             std: 1.0,
-        },
-        false => OutputShape::Classes {
+        }
+    } else {
+        OutputShape::Classes {
             names: description.classes.clone(),
             counts: Vec::new(),
-        },
+        }
     };
     let width = u32::try_from(encodings.len()).unwrap_or(u32::MAX);
     ModelColumns::new(encodings, InputShape::Features(width), output, None)
@@ -325,11 +327,12 @@ fn set_up(
     run(Command::new("python3")
         .args(["-m", "venv", "--system-site-packages"])
         .arg(&venv));
-    match run(Command::new("sh").args(["-c", setup])) {
-        true => Ok(path),
-        false => Err(Error::failed(format!(
+    if run(Command::new("sh").args(["-c", setup])) {
+        Ok(path)
+    } else {
+        Err(Error::failed(format!(
             "setup failed, see its output above: {setup}"
-        ))),
+        )))
     }
 }
 

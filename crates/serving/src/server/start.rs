@@ -85,10 +85,12 @@ impl Listening {
         let ports = ports.and_then(|ports| ports.parse().ok());
         let (listener, address) = listen::open(settings.listen, host.as_deref(), ports).await?;
         let own_token = std::env::var("BONFIRE_SERVE_TOKEN").unwrap_or_default();
-        let token: Option<Arc<str>> = match address.ip().is_loopback() && host.is_none() {
-            _ if !own_token.is_empty() => Some(own_token.as_str().into()),
-            true => None,
-            false => Some(random_hex(32)?.into()),
+        let token: Option<Arc<str>> = if !own_token.is_empty() {
+            Some(own_token.as_str().into())
+        } else if address.ip().is_loopback() && host.is_none() {
+            None
+        } else {
+            Some(random_hex(32)?.into())
         };
         let deployment = settings.deployment.clone().zip(host).map(|(name, host)| {
             let address = listen::host_and_port(&host, address.port());

@@ -138,13 +138,12 @@ impl InferRequest {
         for (tensor, binary) in selected {
             let mut output =
                 json!({ "name": tensor.name, "datatype": tensor.datatype, "shape": tensor.shape });
-            match binary {
-                true => {
-                    let bytes = encode(&tensor);
-                    output["parameters"] = json!({ "binary_data_size": bytes.len() });
-                    tail.extend(bytes);
-                }
-                false => output["data"] = Value::Array(tensor.data),
+            if binary {
+                let bytes = encode(&tensor);
+                output["parameters"] = json!({ "binary_data_size": bytes.len() });
+                tail.extend(bytes);
+            } else {
+                output["data"] = Value::Array(tensor.data);
             }
             outputs.push(output);
         }

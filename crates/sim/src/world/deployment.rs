@@ -114,11 +114,12 @@ impl Deployment {
             .chain(dead.map(|(id, _)| *id));
         let left = all.filter(|id| id.trial != victim).count();
         let replicas = self.replicas();
-        match ready().any(|p| p.id.trial == victim && is_known(p)) && left + 1 < replicas {
-            true => Err(format!(
+        if ready().any(|p| p.id.trial == victim && is_known(p)) && left + 1 < replicas {
+            Err(format!(
                 "I18: {victim:?} is stopped, and {left} of {replicas} stay ready"
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -175,9 +176,10 @@ impl World<'_> {
         let next = changes.get(self.deployment.changes);
         if let Some((_, file)) = next.filter(|(at, _)| *at <= now) {
             self.deployment.changes += 1;
-            self.deployment.wanted = match file.is_null() {
-                true => None,
-                false => Some(Wanted::read(NAME, &file.clone().into())?),
+            self.deployment.wanted = if file.is_null() {
+                None
+            } else {
+                Some(Wanted::read(NAME, &file.clone().into())?)
             };
         }
         for place in Vec::from_iter(self.deployment.servers.keys().copied()) {

@@ -21,9 +21,10 @@ impl World<'_> {
             machine.log = MemoryLog::new();
         }
         let id = index as u64 + 1;
-        let voters = match is_restart && bug == Some(PlantedBug::VotesAlone) {
-            true => vec![id],
-            false => (1..=count).collect(),
+        let voters = if is_restart && bug == Some(PlantedBug::VotesAlone) {
+            vec![id]
+        } else {
+            (1..=count).collect()
         };
         let leader = match bug {
             Some(PlantedBug::TakesOverTooEarly) => LeaderConfig {
@@ -197,9 +198,10 @@ impl World<'_> {
             return Ok(());
         };
         // A planted bug: with another trial number, the sampler draws other random numbers, as with a new seed.
-        let number = match reseeds {
-            true => first + machine.incarnation as u32,
-            false => first,
+        let number = if reseeds {
+            first + machine.incarnation as u32
+        } else {
+            first
         };
         let (parameters, exhausted) = node.suggester.suggest(sweep, number, count);
         let suggested = Input::Suggested {

@@ -122,9 +122,10 @@ impl World<'_> {
         // Each retraining has a search and a refit.
         let sweeps = self.cluster().into_iter().flat_map(Cluster::sweeps);
         let count = sweeps.filter(|sweep| !is_job(&sweep.spec)).count();
-        match count > self.specs.len() + 2 * self.retrainings.started {
-            true => Err("I21: a retraining has submitted a sweep twice".to_owned()),
-            false => Ok(()),
+        if count > self.specs.len() + 2 * self.retrainings.started {
+            Err("I21: a retraining has submitted a sweep twice".to_owned())
+        } else {
+            Ok(())
         }
     }
 

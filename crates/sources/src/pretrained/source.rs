@@ -134,12 +134,13 @@ impl Source {
 
 /// A file that another one names must be inside the folder of the network.
 fn check_name(name: &str) -> Result<(), Error> {
-    match hub::is_name(name) {
-        true => Ok(()),
-        false => Err(Error::invalid(format!(
+    if hub::is_name(name) {
+        Ok(())
+    } else {
+        Err(Error::invalid(format!(
             "it names {:?}, which is not a file in its folder",
             text::cut(name, 100)
-        ))),
+        )))
     }
 }
 

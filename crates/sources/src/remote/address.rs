@@ -32,9 +32,10 @@ fn mark_token(url: &str) -> String {
                 .split('?')
                 .next()
                 .and_then(|text| text.rsplit_once('@'));
-            match login.is_some_and(|(user, _)| !user.contains(':')) {
-                true => format!("{scheme}://:{rest}"),
-                false => url.to_owned(),
+            if login.is_some_and(|(user, _)| !user.contains(':')) {
+                format!("{scheme}://:{rest}")
+            } else {
+                url.to_owned()
             }
         }
         _ => url.to_owned(),

@@ -70,9 +70,10 @@ pub fn changes(message: &[u8], path: Option<&str>, has_key: bool) -> Result<Vec<
         let row = row.ok_or_else(|| "it has no JSON object".to_owned())?;
         // Debezium's messages have this column if they are flattened.
         let is_marked = value["__deleted"] == "true" || value["__deleted"] == true;
-        Ok(match is_delete || (is_marked && has_key) {
-            true => Change::Delete(row),
-            false => Change::Add(row),
+        Ok(if is_delete || (is_marked && has_key) {
+            Change::Delete(row)
+        } else {
+            Change::Add(row)
         })
     };
     let replaced = before.map(|row| Ok(Change::Replace(row)));

@@ -297,9 +297,10 @@ impl Server {
                 let is_blocked = error.is_connect() && error.is_timeout() && !self.has_answered;
                 let is_fatal = problem.is_permanent || is_blocked;
                 let failure = Error::from(problem).context(&self.name);
-                match is_fatal {
-                    true => DownloadError::Fatal(failure),
-                    false => DownloadError::Retry(failure, None),
+                if is_fatal {
+                    DownloadError::Fatal(failure)
+                } else {
+                    DownloadError::Retry(failure, None)
                 }
             })?;
             self.has_answered = true;

@@ -161,15 +161,14 @@ impl Messages<'_> {
     pub fn finish(mut self, made: String, next: Vec<u64>) -> Result<Fetched, Error> {
         self.file.flush().map_err(cannot_write_rows)?;
         if self.unknown_deletes > 0 {
-            let reason = match self.options.key.is_empty() {
-                true => {
-                    "the dataset has no key; set one, such as key: [id], and update it with --all"
-                        .to_owned()
-                }
-                false => format!(
+            let reason = if self.options.key.is_empty() {
+                "the dataset has no key; set one, such as key: [id], and update it with --all"
+                    .to_owned()
+            } else {
+                format!(
                     "the messages do not contain {}",
                     self.options.key.join(", ")
-                ),
+                )
             };
             self.options.reporter.note(&format!(
                 "{}: {} cannot be applied, so deleted rows stay: {reason}",

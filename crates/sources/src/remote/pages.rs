@@ -245,9 +245,10 @@ fn fields(response: &Value) -> String {
         .into_iter()
         .flat_map(|object| object.keys());
     let keys: Vec<&str> = keys.map(String::as_str).collect();
-    match keys.is_empty() {
-        true => "no fields".to_owned(),
-        false => keys.join(", "),
+    if keys.is_empty() {
+        "no fields".to_owned()
+    } else {
+        keys.join(", ")
     }
 }
 

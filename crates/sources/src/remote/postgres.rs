@@ -38,9 +38,10 @@ pub async fn fetch(
 ) -> Result<Fetched, Error> {
     let client = connect(remote, options.reporter).await?;
     let has_position = remote.incremental || remote.cursor.is_some();
-    let server = match has_position {
-        true => Some(catalog::server(remote, &client).await),
-        false => None,
+    let server = if has_position {
+        Some(catalog::server(remote, &client).await)
+    } else {
+        None
     };
     // All following queries see the same state of the database.
     let begin = format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {SETTINGS}");

@@ -80,9 +80,10 @@ impl Prefix {
     }
 
     fn failed(&self, path: &str, error: &object_store::Error) -> DataError {
-        let path = match self.only.is_some() || path.is_empty() {
-            true => self.name.clone(),
-            false => format!("{}/{path}", self.name),
+        let path = if self.only.is_some() || path.is_empty() {
+            self.name.clone()
+        } else {
+            format!("{}/{path}", self.name)
         };
         let problem = match error {
             // Such as a key with `//`.

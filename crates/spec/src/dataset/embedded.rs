@@ -33,9 +33,10 @@ impl Embedded {
     ) -> Embedded {
         // With a deviation of 1 each, hundreds of features would be overfitted before the other columns are learnt. So together they get
         // the variance of one standardised number. One factor for all of them keeps the distances between rows.
-        let std = match for_trees {
-            true => STD_FOR_TREES,
-            false => (centre.len() as f64).sqrt().recip(),
+        let std = if for_trees {
+            STD_FOR_TREES
+        } else {
+            (centre.len() as f64).sqrt().recip()
         };
         let square = centre.iter().map(|x| x * x).sum::<f64>() / centre.len() as f64;
         let is_constant = variance <= 1e-10 * square;

@@ -328,9 +328,10 @@ fn why_unusable(column: &Column, seen: Rows) -> Option<String> {
     }
     let are_rare_phrases =
         |distinct| rows >= ID_ROWS_MIN && 2 * distinct > rows && has_phrases(column);
-    let hint = match has_phrases(column) {
-        true => "; a pretrained model can learn from it, with data.embed",
-        false => "",
+    let hint = if has_phrases(column) {
+        "; a pretrained model can learn from it, with data.embed"
+    } else {
+        ""
     };
     match column.kind {
         ColumnKind::Text => {
@@ -347,11 +348,7 @@ fn why_unusable(column: &Column, seen: Rows) -> Option<String> {
             };
             let is_row_number = 10 * column.nulls <= rows
                 && span.is_some_and(|span| span.fract() == 0.0 && spans.contains(&span));
-            match all_differ {
-                true if is_row_number => Some("is the number of the row".into()),
-                true if is_id(&column.name) => Some("is an id: a different value in every row".into()),
-                _ => None,
-            }
+            if all_differ && is_row_number {Some("is the number of the row".into())} else if all_differ && is_id(&column.name) {Some("is an id: a different value in every row".into())} else {None}
         }
         ColumnKind::Categorical => match column.distinct {
             _ if all_differ && has_image_names(column) => Some(

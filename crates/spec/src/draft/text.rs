@@ -7,10 +7,10 @@ const NAME_CHARS_MAX: usize = 64;
 pub(super) fn name_of(title: &str) -> String {
     let mut name = String::new();
     for c in title.chars() {
-        match c.is_ascii_alphanumeric() || c == '_' {
-            true => name.push(c),
-            false if name.ends_with('-') || name.is_empty() => {}
-            false => name.push('-'),
+        if c.is_ascii_alphanumeric() || c == '_' {
+            name.push(c);
+        } else if !name.ends_with('-') && !name.is_empty() {
+            name.push('-');
         }
     }
     let name = name.trim_start_matches(['_', '-']);
@@ -29,9 +29,10 @@ pub fn quoted(text: &str) -> String {
         || text.starts_with("./")
         || text.starts_with("../");
     let is_yaml_word = YAML_WORDS.contains(&text.to_ascii_lowercase().as_str()) && text.len() > 1;
-    match has_plain_start && text.chars().all(is_plain) && !is_yaml_word {
-        true => text.to_owned(),
-        false => serde_json::Value::from(text).to_string(),
+    if has_plain_start && text.chars().all(is_plain) && !is_yaml_word {
+        text.to_owned()
+    } else {
+        serde_json::Value::from(text).to_string()
     }
 }
 

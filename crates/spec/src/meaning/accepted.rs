@@ -191,18 +191,20 @@ impl Accepted {
         let dates = unit.zip(self.range).into_iter();
         dates.flat_map(|(own, (low, high))| {
             let [low, high] = [low, high].map(|x| own.convert(x, TimeUnit::Seconds));
-            let first = match low < YEAR_1973 {
-                true => low.min(YEAR_1900),
-                false => YEAR_1973,
+            let first = if low < YEAR_1973 {
+                low.min(YEAR_1900)
+            } else {
+                YEAR_1973
             };
             let others = TimeUnit::ALL.into_iter().filter(move |unit| *unit != own);
             std::iter::once(own).chain(others).map(move |unit| {
                 let of = |seconds| TimeUnit::Seconds.convert(seconds, unit);
                 let (multiplier, divisor) = unit.factors(own);
                 // A date such as 9999-12-31 in the training data does not make all large numbers days.
-                let last = match unit == TimeUnit::Days {
-                    true => YEAR_2100,
-                    false => high.max(YEAR_2100),
+                let last = if unit == TimeUnit::Days {
+                    YEAR_2100
+                } else {
+                    high.max(YEAR_2100)
                 };
                 DateWindow {
                     unit,

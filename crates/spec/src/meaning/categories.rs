@@ -96,9 +96,10 @@ pub fn canonical(text: &str) -> &str {
     let digits = whole.strip_prefix('-').unwrap_or(whole);
     let is_whole = is_all(digits, |b| b.is_ascii_digit()) && is_all(decimals, |b| b == b'0');
     // 1,000 is a thousand.
-    match is_whole && !text.ends_with(",000") {
-        true => whole,
-        false => text,
+    if is_whole && !text.ends_with(",000") {
+        whole
+    } else {
+        text
     }
 }
 
@@ -156,20 +157,19 @@ fn are_truth_values(names: &[&str]) -> bool {
     };
     let is_truth = |name: &&str| name.trim().is_empty() || truth(name).is_some();
     let has_mixed_letters = (has("t") || has("f")) && (has("y") || has("n"));
-    match names.iter().all(is_truth) {
-        true => !has_mixed_letters,
-        false => {
-            let words = &TRUTHS[..2];
-            let is_word = |name: &str| {
-                let mut all = words.iter().flatten();
-                all.any(|word| name.trim().eq_ignore_ascii_case(word))
-            };
-            let has_word = |value: usize| words.iter().any(|pair| has(pair[value]));
-            let are_words = names
-                .iter()
-                .all(|name| truth(name).is_none() || is_word(name));
-            are_words && has_word(0) && has_word(1)
-        }
+    if names.iter().all(is_truth) {
+        !has_mixed_letters
+    } else {
+        let words = &TRUTHS[..2];
+        let is_word = |name: &str| {
+            let mut all = words.iter().flatten();
+            all.any(|word| name.trim().eq_ignore_ascii_case(word))
+        };
+        let has_word = |value: usize| words.iter().any(|pair| has(pair[value]));
+        let are_words = names
+            .iter()
+            .all(|name| truth(name).is_none() || is_word(name));
+        are_words && has_word(0) && has_word(1)
     }
 }
 

@@ -128,8 +128,9 @@ impl Tally {
 
 /// A number with an exponent if it would be long without one.
 fn shown(x: f64) -> String {
-    match x == 0.0 || (1e-4..1e20).contains(&x.abs()) {
-        true => format!("{x}"),
-        false => format!("{x:e}"),
+    if x == 0.0 || (1e-4..1e20).contains(&x.abs()) {
+        format!("{x}")
+    } else {
+        format!("{x:e}")
     }
 }

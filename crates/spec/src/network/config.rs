@@ -77,9 +77,10 @@ impl ConfigFiles {
             },
             (None, None) => return Err("config.json names no architecture".to_owned()),
         };
-        match architecture.has_valid_sizes() {
-            true => Ok(architecture),
-            false => Err("config.json has sizes that no network can have".to_owned()),
+        if architecture.has_valid_sizes() {
+            Ok(architecture)
+        } else {
+            Err("config.json has sizes that no network can have".to_owned())
         }
     }
 
@@ -211,9 +212,10 @@ fn simplest_form(encoder: Encoder) -> Architecture {
         dropout: encoder.dropout,
         attention_dropout: encoder.attention_dropout,
     };
-    match Encoder::from(&bert) == encoder {
-        true => Architecture::Bert(bert),
-        false => Architecture::Encoder(encoder),
+    if Encoder::from(&bert) == encoder {
+        Architecture::Bert(bert)
+    } else {
+        Architecture::Encoder(encoder)
     }
 }
 
@@ -289,9 +291,10 @@ impl<'a> Settings<'a> {
     pub fn expect(self, key: &str, default: impl Into<Value>) -> Result<(), String> {
         let value = &self.values[key];
         let default: Value = default.into();
-        match value.is_null() || *value == default {
-            true => Ok(()),
-            false => Err(self.unsupported(key)),
+        if value.is_null() || *value == default {
+            Ok(())
+        } else {
+            Err(self.unsupported(key))
         }
     }
 

@@ -65,17 +65,19 @@ pub(super) fn read(files: &ConfigFiles, usual: &str) -> Result<ImagePreprocessin
     settings.expect("do_resize", true)?;
     settings.expect("do_pad", false)?;
     let (size, resized, resizing) = sides(settings, processor)?;
-    let (mean, std) = match settings.get("do_normalize", Some(true))? {
-        true => (
+    let (mean, std) = if settings.get("do_normalize", Some(true))? {
+        (
             colours(settings, "image_mean", processor.mean)?,
             colours(settings, "image_std", processor.std)?,
-        ),
-        false => ([0.0; 3], [1.0; 3]),
+        )
+    } else {
+        ([0.0; 3], [1.0; 3])
     };
     // The value of white before it is standardised. Here it is always 1.
-    let white = match settings.get("do_rescale", Some(true))? {
-        true => 255.0 * settings.get::<f64>("rescale_factor", Some(1.0 / 255.0))?,
-        false => 255.0,
+    let white = if settings.get("do_rescale", Some(true))? {
+        255.0 * settings.get::<f64>("rescale_factor", Some(1.0 / 255.0))?
+    } else {
+        255.0
     };
     let white = if (white - 1.0).abs() < 1e-9 {
         1.0
@@ -94,26 +96,26 @@ pub(super) fn read(files: &ConfigFiles, usual: &str) -> Result<ImagePreprocessin
         mean: mean.map(|mean| mean / white),
         std: std.map(|std| std / white),
     };
-    match white > 0.0 && preprocessing.is_valid() {
-        true => Ok(preprocessing),
-        false => Err(format!(
+    if white > 0.0 && preprocessing.is_valid() {
+        Ok(preprocessing)
+    } else {
+        Err(format!(
             "{PREPROCESSOR} has sizes or factors that cannot be used"
-        )),
+        ))
     }
 }
 
 /// The side of the square that the network reads, and the shorter side of the image from which it is cut.
 fn sides(settings: Settings<'_>, processor: &Processor) -> Result<(u32, u32, Resizing), String> {
     let size = settings.group("size");
-    let (side, is_square) = match size.values["shortest_edge"].is_null() {
-        true => {
-            let has_two = size.values.is_object() || size.values.is_array();
-            let is_square =
-                has_two || settings.get("default_to_square", Some(processor.is_square))?;
-            (settings.square("size", processor.size)?, is_square)
-        }
-        false if size.values["longest_edge"].is_null() => (size.get("shortest_edge", None)?, false),
-        false => return Err(settings.unsupported("size")),
+    let (side, is_square) = if size.values["shortest_edge"].is_null() {
+        let has_two = size.values.is_object() || size.values.is_array();
+        let is_square = has_two || settings.get("default_to_square", Some(processor.is_square))?;
+        (settings.square("size", processor.size)?, is_square)
+    } else if size.values["longest_edge"].is_null() {
+        (size.get("shortest_edge", None)?, false)
+    } else {
+        return Err(settings.unsupported("size"));
     };
     if processor.name == "ConvNext" {
         settings.expect("do_center_crop", false)?;

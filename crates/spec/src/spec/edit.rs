@@ -159,15 +159,14 @@ fn check_same_parameters(old: &Spec, new: &Spec) -> Result<(), Problem> {
     let Some(name) = new.symmetric_difference(&old).next() else {
         return Ok(());
     };
-    let message = match old.contains(name) {
-        true => {
-            "cannot be removed while a sweep runs; give it a single value, as in { values: [1] }"
-                .to_owned()
-        }
-        false => format!(
+    let message = if old.contains(name) {
+        "cannot be removed while a sweep runs; give it a single value, as in { values: [1] }"
+            .to_owned()
+    } else {
+        format!(
             "is not a parameter of this search, which has {}; to add one, submit a new sweep with search.from",
             Vec::from_iter(old.iter().copied()).join(", ")
-        ),
+        )
     };
     Err(Problem::at_path(format!("{PARAMETERS}.{name}"), message))
 }
@@ -185,9 +184,10 @@ fn describe(old: &Spec, new: &Spec) -> Vec<String> {
         let value = |spec: &Spec| super::resolved::written(&field.ty, (field.get)(spec)?);
         // `auto` depends on the workers.
         let shards = |spec: &Spec| Some(spec.virtual_shards().into());
-        match field.path == super::shards::PATH && !old.has_same_shards(new) {
-            true => compare(field.path, shards(old), shards(new)),
-            false => compare(field.path, value(old), value(new)),
+        if field.path == super::shards::PATH && !old.has_same_shards(new) {
+            compare(field.path, shards(old), shards(new));
+        } else {
+            compare(field.path, value(old), value(new));
         }
     }
     if let (Some(old), Some(new)) = (&old.search, &new.search) {

@@ -112,9 +112,10 @@ fn keep_below(
 /// Reports missing required fields.
 pub(super) fn find_missing(root: &Node, sink: &mut Sink) {
     let is_program = program::has_command(root);
-    let mode = match is_program {
-        true => "a command",
-        false => "trials: external",
+    let mode = if is_program {
+        "a command"
+    } else {
+        "trials: external"
     };
     let mut report = |path: &str, hint: &str| {
         let message = format!("is required with {mode}{hint}");
@@ -137,9 +138,10 @@ pub(super) fn find_missing(root: &Node, sink: &mut Sink) {
     });
     let has_length = is_program && root.find("train.epochs").is_some();
     if has_rungs && !has_length && root.find("search.scheduler.max").is_none() {
-        let hint = match is_program {
-            true => ": the epochs of a full training run",
-            false => ": the --at value of a full training run",
+        let hint = if is_program {
+            ": the epochs of a full training run"
+        } else {
+            ": the --at value of a full training run"
         };
         report("search.scheduler.max", hint);
     }

@@ -152,16 +152,8 @@ impl FieldType {
             FieldType::Int { min, max: i64::MAX } => format!("a whole number, {min} or more"),
             FieldType::Int { min, max } => format!("a whole number from {min} to {max}"),
             FieldType::Real { min, above, max, below } => {
-                let low = match above {
-                    _ if *min == f64::MIN => None,
-                    true => Some(format!("above {min}")),
-                    false => Some(format!("at least {min}")),
-                };
-                let high = match below {
-                    _ if *max == f64::MAX => None,
-                    true => Some(format!("below {max}")),
-                    false => Some(format!("at most {max}")),
-                };
+                let low = if *min == f64::MIN {None} else if *above {Some(format!("above {min}"))} else {Some(format!("at least {min}"))};
+                let high = if *max == f64::MAX {None} else if *below {Some(format!("below {max}"))} else {Some(format!("at most {max}"))};
                 match (low, high) {
                     (None, None) => "a number".into(),
                     (Some(one), None) | (None, Some(one)) => format!("a number {one}"),

@@ -8,9 +8,10 @@ const QUARTER: u32 = 25;
 impl Resources {
     /// The GPUs of one process in hundredths, after rounding.
     pub fn gpu_percent(&self) -> u32 {
-        match self.gpu_in_percent {
-            true => self.nearest_percent(),
-            false => self.next_quarter(),
+        if self.gpu_in_percent {
+            self.nearest_percent()
+        } else {
+            self.next_quarter()
         }
     }
 

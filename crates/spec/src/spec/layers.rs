@@ -128,8 +128,9 @@ pub(super) fn add_conditions(parameters: &mut [Parameter]) -> Result<(), Vec<(St
             });
         }
     }
-    match problems.is_empty() {
-        true => Ok(()),
-        false => Err(problems),
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(problems)
     }
 }

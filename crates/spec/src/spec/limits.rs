@@ -58,13 +58,14 @@ impl SearchLimit {
         let failed = failed.saturating_sub(self.forgiven);
         let tried = tried.saturating_sub(self.forgiven);
         let limit = self.failed_trials;
-        match self.majority {
-            _ if failed < limit => None,
-            false => Some(format!("{limit} {}", Self::FAILED)),
-            true if failed.saturating_mul(2) > tried => {
-                Some(format!("{failed} of {tried} {}", Self::FAILED))
-            }
-            true => None,
+        if failed < limit {
+            None
+        } else if !self.majority {
+            Some(format!("{limit} {}", Self::FAILED))
+        } else if failed.saturating_mul(2) > tried {
+            Some(format!("{failed} of {tried} {}", Self::FAILED))
+        } else {
+            None
         }
     }
 }

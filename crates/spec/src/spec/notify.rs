@@ -13,18 +13,20 @@ impl super::Notify {
 
     /// Whether there is a notification for this event.
     pub fn tells(&self, event: &str) -> bool {
-        match self.on.is_empty() {
-            true => event != "best",
-            false => self.on.iter().any(|on| on == event),
+        if self.on.is_empty() {
+            event != "best"
+        } else {
+            self.on.iter().any(|on| on == event)
         }
     }
 }
 
 /// What is shown instead of an address. It ends with a short digest, so that specs with different addresses stay different.
 pub fn hidden_address(url: &str) -> String {
-    match url.is_empty() || is_hidden_address(url) {
-        true => url.to_owned(),
-        false => format!("{PLACEHOLDER}{}", Digest::of(url.as_bytes()).short()),
+    if url.is_empty() || is_hidden_address(url) {
+        url.to_owned()
+    } else {
+        format!("{PLACEHOLDER}{}", Digest::of(url.as_bytes()).short())
     }
 }
 

@@ -40,9 +40,10 @@ pub fn warnings(spec: &Spec) -> Vec<Problem> {
             (Goal::Minimize, Goal::Maximize) => ("lower", "minimize", "maximize"),
             _ => return None,
         };
-        let path = match several {
-            true => format!("{PATH}[{at}].goal"),
-            false => format!("{OBJECTIVE}.goal"),
+        let path = if several {
+            format!("{PATH}[{at}].goal")
+        } else {
+            format!("{OBJECTIVE}.goal")
         };
         let message = format!(
             "{written} looks for the worst trials, because a {better} {metric} is better; use goal: {goal}, or remove goal"

@@ -78,9 +78,12 @@ pub(super) fn may_have_secret(text: &str) -> bool {
 
 /// A key without control characters.
 fn printable(path: &str) -> String {
-    let shown = |c: char| match c.is_control() {
-        true => c.escape_unicode().to_string(),
-        false => c.to_string(),
+    let shown = |c: char| {
+        if c.is_control() {
+            c.escape_unicode().to_string()
+        } else {
+            c.to_string()
+        }
     };
     path.chars().map(shown).collect()
 }

@@ -45,12 +45,12 @@ impl Spec {
     /// statistics.
     pub(crate) fn last_batch_min(&self) -> u64 {
         let shards = u64::from(self.virtual_shards());
-        match self.model.uses_batch_norm() {
-            true if self.train.avoids_small_shards && shards > 1 => {
-                shards * u64::from(NORMALISED_ROWS_MIN)
-            }
-            true => 2 * shards,
-            false => 1,
+        if !self.model.uses_batch_norm() {
+            1
+        } else if self.train.avoids_small_shards && shards > 1 {
+            shards * u64::from(NORMALISED_ROWS_MIN)
+        } else {
+            2 * shards
         }
     }
 
@@ -126,9 +126,10 @@ pub(super) fn choose(spec: &mut Spec) {
 pub(super) fn warning(spec: &Spec) -> Option<Problem> {
     let batch = smallest_batch(spec);
     let (shards, rows) = small_shards(spec, batch)?;
-    let fewer = match shards > u32::from(spec.resources.workers) {
-        true => "lower train.virtual_shards",
-        false => "use fewer workers",
+    let fewer = if shards > u32::from(spec.resources.workers) {
+        "lower train.virtual_shards"
+    } else {
+        "use fewer workers"
     };
     let message = format!(
         "batch normalisation sees only {rows} rows at a time, because a batch of {batch} is divided into {shards} virtual shards. The model \

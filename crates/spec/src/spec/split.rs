@@ -109,27 +109,28 @@ impl Split {
     pub fn shares(&self, rows: u64, fill_all: bool) -> Shares {
         let part = |share: f64| (share * rows as f64).round() as u64;
         let min = u64::from(fill_all && rows >= 2);
-        let test = match self.test > 0.0 {
-            true => {
-                let max = rows.saturating_sub(if fill_all { 2 } else { 0 });
-                part(self.test).clamp(u64::from(fill_all).min(max), max)
-            }
-            false => 0,
+        let test = if self.test > 0.0 {
+            let max = rows.saturating_sub(if fill_all { 2 } else { 0 });
+            part(self.test).clamp(u64::from(fill_all).min(max), max)
+        } else {
+            0
         };
         let rest = rows - test;
         if self.valid == 0.0 {
-            let train = match self.is_whole() {
-                true => rest,
-                false => part(self.train).clamp(min.min(rest), rest),
+            let train = if self.is_whole() {
+                rest
+            } else {
+                part(self.train).clamp(min.min(rest), rest)
             };
             let valid = 0;
             return Shares { train, valid, test };
         }
         let train = part(self.train).clamp(min, rest.saturating_sub(min).max(min));
         let left = rest - train;
-        let valid = match self.is_whole() {
-            true => left,
-            false => part(self.valid).clamp(min.min(left), left),
+        let valid = if self.is_whole() {
+            left
+        } else {
+            part(self.valid).clamp(min.min(left), left)
         };
         Shares { train, valid, test }
     }
@@ -138,19 +139,22 @@ impl Split {
     pub fn byte_shares(&self, bytes: u64) -> Shares {
         // Exact for counts below 2^53.
         let part = |share: f64| (share * bytes as f64) as u64;
-        let train = match self.is_whole() && self.valid == 0.0 && self.test == 0.0 {
-            true => bytes,
-            false => part(self.train).min(bytes),
+        let train = if self.is_whole() && self.valid == 0.0 && self.test == 0.0 {
+            bytes
+        } else {
+            part(self.train).min(bytes)
         };
         let left = bytes - train;
-        let valid = match self.is_whole() && self.test == 0.0 {
-            true => left,
-            false => part(self.valid).min(left),
+        let valid = if self.is_whole() && self.test == 0.0 {
+            left
+        } else {
+            part(self.valid).min(left)
         };
         let left = left - valid;
-        let test = match self.is_whole() {
-            true => left,
-            false => part(self.test).min(left),
+        let test = if self.is_whole() {
+            left
+        } else {
+            part(self.test).min(left)
         };
         Shares { train, valid, test }
     }

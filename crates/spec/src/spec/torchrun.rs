@@ -130,9 +130,10 @@ impl<'a> Torchrun<'a> {
             let (from, to) = nodes.split_once(':').unwrap_or((nodes, nodes));
             (from.parse(), to.parse()) != (Ok(min), Ok(workers))
         };
-        let range = match min == workers {
-            true => workers.to_string(),
-            false => format!("{min} to {workers}"),
+        let range = if min == workers {
+            workers.to_string()
+        } else {
+            format!("{min} to {workers}")
         };
         let why = format!(
             "differs from resources.workers, which is {range}: remove it, and set the number of nodes in resources.workers"

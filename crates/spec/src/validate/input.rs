@@ -53,9 +53,10 @@ pub(super) fn complete_input(model: &ModelSpec, data: &mut DataSpec, columns: &[
 }
 
 fn image_settings(model: &ModelSpec, column: &Column) -> Option<ImageColumn> {
-    let (shape, size) = match column.has_encoded_images() {
-        true => ([0; 3], (!model.is_pretrained()).then_some(IMAGE_SIZE)),
-        false => (square_shape(column.width)?, None),
+    let (shape, size) = if column.has_encoded_images() {
+        ([0; 3], (!model.is_pretrained()).then_some(IMAGE_SIZE))
+    } else {
+        (square_shape(column.width)?, None)
     };
     Some(ImageColumn {
         column: column.name.clone(),
@@ -71,9 +72,10 @@ impl Checker<'_> {
             ModelSpec::Pretrained(model) => model.short_name().to_owned(),
             model => format!("a {}", model.kind()),
         };
-        let image = match model.is_pretrained() {
-            true => "data.image: { column: image }",
-            false => "data.image: { column: image, shape: [1, 28, 28] }",
+        let image = if model.is_pretrained() {
+            "data.image: { column: image }"
+        } else {
+            "data.image: { column: image, shape: [1, 28, 28] }"
         };
         let text = "data.text: { column: body, context: 128 }";
         let (path, need, example) = match (model.input(), &data.image, &data.text) {
@@ -103,10 +105,10 @@ impl Checker<'_> {
                 let message = format!(
                     "{:?} is {kind}, not an image ({})",
                     image.column,
-                    match image.is_encoded() {
-                        true =>
-                            "to store the files that it names, add the dataset with --type COLUMN=image",
-                        false => "a list of numbers of one length, or bytes",
+                    if image.is_encoded() {
+                        "to store the files that it names, add the dataset with --type COLUMN=image"
+                    } else {
+                        "a list of numbers of one length, or bytes"
                     }
                 );
                 self.push("data.image.column", message);
@@ -119,13 +121,10 @@ impl Checker<'_> {
                     self.push("data.image.shape", message);
                 }
             } else if image.is_encoded() || model.is_pretrained() {
-                let hint = match model.is_pretrained() {
-                    true => {
-                        "a pretrained model needs JPEG, PNG or WebP images; save them as files, or use model.kind: cnn"
-                    }
-                    false => {
-                        "they cannot be resized; set data.image.shape instead of data.image.size"
-                    }
+                let hint = if model.is_pretrained() {
+                    "a pretrained model needs JPEG, PNG or WebP images; save them as files, or use model.kind: cnn"
+                } else {
+                    "they cannot be resized; set data.image.shape instead of data.image.size"
                 };
                 let message = format!("{:?} has lists of pixels, but {hint}", image.column);
                 self.push("data.image", message);

@@ -40,9 +40,10 @@ pub fn memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<(Memory, Mem
     let trials = random_trials(&complete(spec, columns, rows));
     let of_trial = |trial: &Spec| {
         let (input, outputs) = expected_shape(trial.data.as_ref()?, trial.task?, columns);
-        match trial.model.is_pretrained() {
-            true => estimate_pretrained(trial, outputs),
-            false => estimate(trial, &input, outputs),
+        if trial.model.is_pretrained() {
+            estimate_pretrained(trial, outputs)
+        } else {
+            estimate(trial, &input, outputs)
         }
     };
     let all: Vec<Memory> = trials.iter().map(of_trial).collect::<Option<_>>()?;
@@ -93,9 +94,10 @@ fn estimate_pretrained(spec: &Spec, outputs: u64) -> Option<Memory> {
     let network = spec.model.network().filter(|_| spec.resources.gpu > 0.0)?;
     let data = spec.data.as_ref()?;
     let is_head = spec.model.is_head();
-    let precision = match is_head {
-        true => network.precision(),
-        false => spec.train.precision,
+    let precision = if is_head {
+        network.precision()
+    } else {
+        spec.train.precision
     };
     let body = Body::of(&network.architecture, data, precision)?;
     let head = (f64::from(network.architecture.features()) + 1.0) * outputs as f64;

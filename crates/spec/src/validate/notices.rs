@@ -32,9 +32,10 @@ pub(super) fn drop_unusable(
 
 /// Escapes a name, so that it is not a pattern.
 pub(super) fn literal(name: &str) -> String {
-    match name.contains(['*', '?']) {
-        true => glob::escape(name),
-        false => name.to_owned(),
+    if name.contains(['*', '?']) {
+        glob::escape(name)
+    } else {
+        name.to_owned()
     }
 }
 
@@ -56,9 +57,10 @@ fn why_unusable(
         }
         ColumnKind::Image => Some("has images or lists; set data.image to use them"),
         ColumnKind::Categorical if column.distinct.is_some() && identifies_rows(column, rows) => {
-            Some(match column.distinct == Some(rows) {
-                true => "has a different value in every row",
-                false => "has a different value in every row in which it is not missing",
+            Some(if column.distinct == Some(rows) {
+                "has a different value in every row"
+            } else {
+                "has a different value in every row in which it is not missing"
             })
         }
         ColumnKind::Categorical if many_categories && !identifies_rows(column, rows) => None,
@@ -146,9 +148,10 @@ fn missing_values(
             ));
         }
     }
-    let number = match is_trees {
-        true => "missing values, for which trees learn a branch",
-        false => "the column's mean",
+    let number = if is_trees {
+        "missing values, for which trees learn a branch"
+    } else {
+        "the column's mean"
     };
     for (kind, becomes) in [
         (ColumnKind::Numeric, number),

@@ -113,9 +113,10 @@ fn trial_with(space: &Space, parameter: &Parameter, value: &Value, choose: Choos
 /// The problem of a trial, as a problem of the parameter whose value causes it.
 fn problem_of_value(parameter: &Parameter, value: &Value, problem: &Problem) -> Problem {
     let name = &parameter.name;
-    let field = match problem.path == *name {
-        true => String::new(),
-        false => format!("{}: ", problem.path),
+    let field = if problem.path == *name {
+        String::new()
+    } else {
+        format!("{}: ", problem.path)
     };
     let value = value_text(value);
     let message = &problem.message;

@@ -48,9 +48,10 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
     let mut builder = configure(&profile)?.with_url(url).with_retry(retry);
     let trust = s3_trust()?;
     let is_public = is_on(builder.get_config_value(&Key::SkipSignature));
-    let credentials = match is_public {
-        true => Credentials::Settings(Vec::new()),
-        false => find_credentials(&profile, &trust)?,
+    let credentials = if is_public {
+        Credentials::Settings(Vec::new())
+    } else {
+        find_credentials(&profile, &trust)?
     };
     let has_own_hint = !matches!(credentials, Credentials::Settings(_));
     builder = match credentials {
@@ -68,9 +69,12 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
         return Ok(Bucket::new(store).without_signer("AWS_SKIP_SIGNATURE is set"));
     }
     let found = store.credentials().get_credential().await;
-    found.map_err(|error| match has_own_hint {
-        true => explain(&error),
-        false => BucketError::no_credentials(&error, HINT),
+    found.map_err(|error| {
+        if has_own_hint {
+            explain(&error)
+        } else {
+            BucketError::no_credentials(&error, HINT)
+        }
     })?;
     let bucket = Bucket::new(store);
     Ok(match variable("AWS_SERVER_SIDE_ENCRYPTION") {
@@ -165,12 +169,13 @@ fn find_credentials(profile: &Profile, trust: &Trust) -> Result<Credentials, Buc
 }
 
 fn keys(found: Vec<(Key, String)>, place: &str) -> Result<Credentials, BucketError> {
-    match found.iter().any(|(key, _)| *key == Key::SecretAccessKey) {
-        true => Ok(Credentials::Settings(found)),
-        false => Err(BucketError::new(
+    if found.iter().any(|(key, _)| *key == Key::SecretAccessKey) {
+        Ok(Credentials::Settings(found))
+    } else {
+        Err(BucketError::new(
             format!("{place} has AWS_ACCESS_KEY_ID without AWS_SECRET_ACCESS_KEY"),
             "set both, or neither",
-        )),
+        ))
     }
 }
 

@@ -65,9 +65,10 @@ impl Requests {
         }
         let is_silent = is_metadata || (cause.is_connect() && cause.is_timeout());
         let is_missing = is_silent && !self.has_answered.load(Ordering::Relaxed);
-        match problem.is_permanent || is_missing {
-            true => HttpError::new(HttpErrorKind::Unknown, problem),
-            false => HttpError::new(error.kind(), problem),
+        if problem.is_permanent || is_missing {
+            HttpError::new(HttpErrorKind::Unknown, problem)
+        } else {
+            HttpError::new(error.kind(), problem)
         }
     }
 }

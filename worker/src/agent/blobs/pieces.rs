@@ -280,9 +280,10 @@ impl PieceReader {
         self.downloaded_bytes
             .fetch_add(range.end - range.start, Ordering::Relaxed);
         let fetched = pieces.fetcher.call(|coordinator| async move {
-            let permits = match coordinator.blobs.has_store() {
-                false => STORE_DOWNLOADS_MAX / COORDINATOR_DOWNLOADS_MAX,
-                true => 1,
+            let permits = if coordinator.blobs.has_store() {
+                1
+            } else {
+                STORE_DOWNLOADS_MAX / COORDINATOR_DOWNLOADS_MAX
             };
             let _permits = pieces.downloads.acquire_many(permits).await;
             coordinator

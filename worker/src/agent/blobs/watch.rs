@@ -51,10 +51,11 @@ fn check(dir: &Path, cache: &Cache) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         result => result?,
     }
-    match cache.is_disk_full() {
+    if cache.is_disk_full() {
         // There is some space, but not enough for an attempt.
-        true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
-        false => Ok(()),
+        Err(io::Error::from_raw_os_error(libc::ENOSPC))
+    } else {
+        Ok(())
     }
 }
 

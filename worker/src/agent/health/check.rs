@@ -98,11 +98,12 @@ async fn repeat(command: String, config: CheckConfig, mark: PathBuf, state: watc
     loop {
         let asked = state.borrow().asked;
         // Processes that hang in a driver cannot be killed, and must not pile up.
-        let problem = match is_stuck {
-            true => Some("the processes of its last check cannot be killed".to_owned()),
-            false => run(&command, config.time_max, &mark)
+        let problem = if is_stuck {
+            Some("the processes of its last check cannot be killed".to_owned())
+        } else {
+            run(&command, config.time_max, &mark)
                 .await
-                .unwrap_or_else(|error| Some(format!("its check cannot start: {error}"))),
+                .unwrap_or_else(|error| Some(format!("its check cannot start: {error}")))
         };
         is_stuck = !kill_all(mark.clone()).await;
         let pause = match problem {
@@ -185,9 +186,10 @@ fn reason(what: String, output: &[u8]) -> String {
     let output = String::from_utf8_lossy(output);
     let words = output.split(|letter: char| letter.is_whitespace() || letter.is_control());
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
-    match words.is_empty() {
-        true => what,
-        false => format!("{what}: {}", words.join(" ")),
+    if words.is_empty() {
+        what
+    } else {
+        format!("{what}: {}", words.join(" "))
     }
 }
 

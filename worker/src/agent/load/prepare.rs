@@ -197,9 +197,10 @@ impl Loader {
         let preparation = task.preparation;
         let rows = task.files.iter().map(|file| file.rows).sum();
         let mut pins = Vec::new();
-        let files = match self.claim(&task.files, &mut pins).await? {
-            true => self.fetch_files(task.files, &mut pins).await,
-            false => Ok(Vec::new()),
+        let files = if self.claim(&task.files, &mut pins).await? {
+            self.fetch_files(task.files, &mut pins).await
+        } else {
+            Ok(Vec::new())
         };
         let mut files = files.map_err(from_data_error)?;
         let mut features = self

@@ -84,17 +84,19 @@ impl Loader {
         };
         let has_lanes = |manifest: &PreparedManifest| Order::of(&spec, manifest).has_lanes();
         let is_shared = order.members.len() > 1 && manifests.iter().any(has_lanes);
-        let download = match is_shared && !self.has_all_files(&manifests).await? {
-            true => Download::None,
-            false => self.decide_download(&manifests, pins).await?,
+        let download = if is_shared && !self.has_all_files(&manifests).await? {
+            Download::None
+        } else {
+            self.decide_download(&manifests, pins).await?
         };
         let mut server = None;
         let mut remote = None;
         if download != Download::All {
             let (memory_bytes, disk_bytes) = self.piece_limits(&spec, &manifests, pins).await?;
-            let cached = match is_shared {
-                true => self.claim_chunks(&manifests, pins).await?,
-                false => Vec::new(),
+            let cached = if is_shared {
+                self.claim_chunks(&manifests, pins).await?
+            } else {
+                Vec::new()
             };
             remote = Some(RemoteData {
                 cached,
@@ -169,9 +171,10 @@ impl Loader {
         // Each evaluation reads these rows again. Most of the space is left for the pieces.
         let evaluated = Download::Evaluated.files(manifests);
         let is_small = total_bytes(&evaluated) <= on_cache(cache, Cache::capacity).await? / 4;
-        match is_small && self.claim(&evaluated, pins).await? {
-            true => Ok(Download::Evaluated),
-            false => Ok(Download::None),
+        if is_small && self.claim(&evaluated, pins).await? {
+            Ok(Download::Evaluated)
+        } else {
+            Ok(Download::None)
         }
     }
 

@@ -99,12 +99,13 @@ impl Agent {
                 coordinators: config.coordinators.clone(),
             },
             ports: config.ports,
-            proxy: match config.programs {
-                true => Some(
+            proxy: if config.programs {
+                Some(
                     Proxy::start(link.upstream.clone(), &Default::default())
                         .map_err(WorkerError::Start)?,
-                ),
-                false => None,
+                )
+            } else {
+                None
             },
         };
         let loader = Loader::new(fetcher, host, request_sender);

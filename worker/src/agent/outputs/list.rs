@@ -130,11 +130,14 @@ impl Folder {
         let lock = guest_lock(&self.trial);
         let meetings = self.trial.join(MEETINGS);
         // The program may use these two names as well.
-        let is_mark = |path: &Path| match path.parent() == Some(&meetings) {
-            true => ["-written", "-copied"]
-                .iter()
-                .any(|end| name_of(path).ends_with(end)),
-            false => path == lock && path.metadata().is_ok_and(|file| file.len() == 0),
+        let is_mark = |path: &Path| {
+            if path.parent() == Some(&meetings) {
+                ["-written", "-copied"]
+                    .iter()
+                    .any(|end| name_of(path).ends_with(end))
+            } else {
+                path == lock && path.metadata().is_ok_and(|file| file.len() == 0)
+            }
         };
         let is_ours = |path: &Path| {
             path == work || is_mark(path) || (is_linked && path == self.trial.join(MIRROR))

@@ -286,11 +286,12 @@ fn parse(body: &[u8], bytes: u64) -> Result<Ranges, String> {
     let read = |numbers: &[u8; RANGE_BYTES]| {
         let number = |n: usize| u64::from_le_bytes(numbers.as_chunks::<8>().0[n]);
         let [range, piece] = [0, 2].map(|n| number(n)..number(n).saturating_add(number(n + 1)));
-        match piece.start <= range.start && range.end <= piece.end && piece.end <= bytes {
-            true => Ok((range, piece)),
-            false => Err(format!(
+        if piece.start <= range.start && range.end <= piece.end && piece.end <= bytes {
+            Ok((range, piece))
+        } else {
+            Err(format!(
                 "the bytes {range:?} must be within their piece {piece:?}, and that within the {bytes} bytes of the files"
-            )),
+            ))
         }
     };
     ranges.iter().rev().map(read).collect()

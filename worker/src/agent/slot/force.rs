@@ -93,9 +93,10 @@ impl SlotState {
             // A program has ended by now, but a model may still train.
             return current.program.is_none();
         }
-        let silent_max = match current.has_program() {
-            true => PROGRAM_SILENT_MAX,
-            false => MODEL_SILENT_MAX,
+        let silent_max = if current.has_program() {
+            PROGRAM_SILENT_MAX
+        } else {
+            MODEL_SILENT_MAX
         };
         let must_end = self.kill_reason.is_some() || current.ending.is_overdue;
         if must_end && current.last_progress.elapsed() > silent_max {

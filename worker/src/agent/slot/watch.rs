@@ -54,13 +54,14 @@ impl RunningProgram {
     }
 
     pub fn processes(&self, executor: u32) -> Vec<u32> {
-        match self.is_detached {
-            true => container::processes(&self.spool),
-            false => Vec::from_iter(
+        if self.is_detached {
+            container::processes(&self.spool)
+        } else {
+            Vec::from_iter(
                 descendants(executor)
                     .into_iter()
                     .filter(|pid| !is_spare(*pid)),
-            ),
+            )
         }
     }
 }
@@ -115,9 +116,10 @@ impl SlotState {
             return;
         };
         if let (Some(program), Some(limit)) = (&current.program, current.limits.memory) {
-            let processes = match program.is_detached {
-                true => program.processes(pid),
-                false => descendants(pid),
+            let processes = if program.is_detached {
+                program.processes(pid)
+            } else {
+                descendants(pid)
             };
             self.memory += memory::used_together(&processes, limit);
         }

@@ -71,10 +71,11 @@ impl SlotSupervisors {
             UnsentAttempt {
                 slot,
                 id: attempt.id,
-                spool: match attempt.loader.rights.is_of_account() {
+                spool: if attempt.loader.rights.is_of_account() {
                     // This only tells the account. The files of such an attempt are stored as after a crash.
-                    true => Some(attempt.loader.spool().join("unsent")),
-                    false => attempt.spool.clone(),
+                    Some(attempt.loader.spool().join("unsent"))
+                } else {
+                    attempt.spool.clone()
                 },
                 uploads: uploading
                     .chain(attempt.uploads.waiting())

@@ -187,9 +187,10 @@ impl SlotSupervisors {
         let over = supervisor.attempts.extract_if(.., is_over).next();
         if let Some(attempt) = over {
             end.clone_from(&attempt.end);
-            supervisor.hand_backs = match attempt.progress.is_handed_back {
-                true => supervisor.hand_backs.saturating_add(1),
-                false => 0,
+            supervisor.hand_backs = if attempt.progress.is_handed_back {
+                supervisor.hand_backs.saturating_add(1)
+            } else {
+                0
             };
             if !attempt.has_begun {
                 let event = ExecutorEvent::Unstarted { id };
@@ -250,9 +251,10 @@ impl SlotSupervisors {
         let note = progress.lost_checkpoint.or(lost_part);
         let has_yielded = attempt.end == Some(AttemptEnd::Yielded) && id.attempt.member() == 0;
         let has_yielded = has_yielded && !progress.is_handed_back;
-        let result = match attempt.uploads.published().is_empty() {
-            true => SAVED_NOTHING.to_owned(),
-            false => AttemptEnd::Yielded.to_string(),
+        let result = if attempt.uploads.published().is_empty() {
+            SAVED_NOTHING.to_owned()
+        } else {
+            AttemptEnd::Yielded.to_string()
         };
         if let Some(text) = note.clone().or(has_yielded.then_some(result)) {
             let time = clock::wall();

@@ -121,9 +121,10 @@ impl ModelData {
 
     /// Number of steps in an epoch. The last step may have fewer batches, and its last batch fewer rows.
     pub(super) fn steps_per_epoch(&self) -> u64 {
-        match self.has_rounds {
-            true => 1,
-            false => self.batches_per_epoch().div_ceil(self.batches_per_step),
+        if self.has_rounds {
+            1
+        } else {
+            self.batches_per_epoch().div_ceil(self.batches_per_step)
         }
     }
 
@@ -268,9 +269,10 @@ fn rows_of(
 
 /// How an attempt ends if its data cannot be prepared or opened.
 pub(super) fn from_data_error(error: DataError) -> AttemptEnd {
-    let failure = match error.is_user_error() {
-        true => Failure::Unusable,
-        false => Failure::Io,
+    let failure = if error.is_user_error() {
+        Failure::Unusable
+    } else {
+        Failure::Io
     };
     failed(failure, error)
 }

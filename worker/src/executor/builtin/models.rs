@@ -84,14 +84,15 @@ impl Models {
             });
             first_step += steps;
         }
-        match models.is_empty() {
-            true => Err(failed(Failure::Unusable, "the trial needs data")),
-            false => Ok(Models {
+        if models.is_empty() {
+            Err(failed(Failure::Unusable, "the trial needs data"))
+        } else {
+            Ok(Models {
                 models,
                 virtual_shards: spec.virtual_shards(),
                 quantised: (spec.train.strategy).filter(|strategy| strategy.codec == Codec::Int8),
                 own_shards: spec.virtual_shards() as usize,
-            }),
+            })
         }
     }
 

@@ -148,11 +148,10 @@ impl<'a> Training<'a> {
         let begin = &self.trial.begin;
         let is_sharded = self.models.has_lanes();
         if begin.data.iter().any(|data| data.remote.is_some()) {
-            match begin.member.is_some() && is_sharded {
-                true => eprintln!("this worker's share of the rows is read in pieces"),
-                false => eprintln!(
-                    "the rows do not fit into this worker's cache, and are read in pieces"
-                ),
+            if begin.member.is_some() && is_sharded {
+                eprintln!("this worker's share of the rows is read in pieces")
+            } else {
+                eprintln!("the rows do not fit into this worker's cache, and are read in pieces")
             }
         }
     }
@@ -246,10 +245,14 @@ impl<'a> Training<'a> {
             let Some(at) = self.step_once(until)? else {
                 continue;
             };
-            let evaluation = match self.trial.evaluates_at(at) {
-                true if self.trial.is_reporter() => self.evaluate(at),
-                true if !self.caught_up => self.help_evaluate(at),
-                _ => Ok(Evaluation::default()),
+            let evaluation = if !self.trial.evaluates_at(at) {
+                Ok(Evaluation::default())
+            } else if self.trial.is_reporter() {
+                self.evaluate(at)
+            } else if !self.caught_up {
+                self.help_evaluate(at)
+            } else {
+                Ok(Evaluation::default())
             };
             if let Err(AttemptEnd::Yielded) = evaluation {
                 self.write_checkpoint(Evaluation::default())?;
@@ -333,9 +336,10 @@ impl<'a> Training<'a> {
             values.push((TRAIN_LOSS.to_owned(), mean.unwrap_or(loss)));
         }
         self.totals.add_tally(&step_report.tally);
-        let metrics = match at.epoch_ends {
-            true => self.models.metrics_of(self.totals.tally()),
-            false => step_report.metrics.clone(),
+        let metrics = if at.epoch_ends {
+            self.models.metrics_of(self.totals.tally())
+        } else {
+            step_report.metrics.clone()
         };
         if at.epoch_ends
             && let Some(rows) = self.totals.rows()

@@ -294,14 +294,15 @@ impl TrainingGroup {
         let votes = |one: &Vec<f64>| all.iter().filter(|other| *other == one).count();
         let most_votes = all.iter().map(votes).max();
         let right = all.iter().find(|one| Some(votes(one)) == most_votes);
-        match right.is_none_or(|right| *right == halves) {
-            true => Ok(()),
-            false => Err(failed(
+        if right.is_none_or(|right| *right == halves) {
+            Ok(())
+        } else {
+            Err(failed(
                 Failure::Io,
                 format!(
                     "after step {step} the weights of this worker differ from those of the others: test the memory and the processor of its machine"
                 ),
-            )),
+            ))
         }
     }
 

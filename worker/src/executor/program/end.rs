@@ -100,10 +100,12 @@ impl Run<'_> {
         let is_reached = |stop_at| !objective.goal.better(stop_at, value);
         // Only the time after its first value shows whether a program saves. Any program may finish what it is writing.
         let may_save = self.is_known_to_save() || self.saves.last_value.is_none();
-        let wait = match objective.stop_at.is_some_and(is_reached) {
-            true => WINNER_SAVE_BEGIN,
-            false if may_save => SAVE_BEGIN,
-            false => Duration::ZERO,
+        let wait = if objective.stop_at.is_some_and(is_reached) {
+            WINNER_SAVE_BEGIN
+        } else if may_save {
+            SAVE_BEGIN
+        } else {
+            Duration::ZERO
         };
         self.saves.last_value = Some(Value {
             step: at.step,
@@ -245,9 +247,10 @@ impl Run<'_> {
             now: Instant::now(),
             epoch: self.current_position().epoch,
             // The checkpoint of a rung may take longer than the next epoch.
-            has_saved: match self.is_past_rung() {
-                true => self.is_saved_at_rung || !is_in_background,
-                false => stop.has_checkpoint(&self.saves),
+            has_saved: if self.is_past_rung() {
+                self.is_saved_at_rung || !is_in_background
+            } else {
+                stop.has_checkpoint(&self.saves)
             },
             is_pending,
             save_delay: self.saves.delay,

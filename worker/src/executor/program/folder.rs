@@ -234,9 +234,10 @@ pub(super) fn copy_with(
         let entry = entry?;
         let path = entry.path();
         let to = to.join(entry.file_name());
-        match entry.file_type()?.is_dir() {
-            true => copy_with(&path, &to, copy_one)?,
-            false => copy_one(&path, &to)?,
+        if entry.file_type()?.is_dir() {
+            copy_with(&path, &to, copy_one)?;
+        } else {
+            copy_one(&path, &to)?;
         }
     }
     Ok(())

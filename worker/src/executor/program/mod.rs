@@ -181,12 +181,13 @@ impl<'a> Run<'a> {
             let misses_worker = self.started.shards.misses_worker;
             return group::wait_for_restart(self.trial, misses_worker).unwrap_or(end);
         }
-        match end == AttemptEnd::Reached && self.lacks_objective() {
-            true => self.reported.end_without(
+        if end == AttemptEnd::Reached && self.lacks_objective() {
+            self.reported.end_without(
                 &self.trial.spec.objective.metric,
                 self.advice_on_objective(),
-            ),
-            false => end,
+            )
+        } else {
+            end
         }
     }
 
@@ -282,9 +283,10 @@ impl<'a> Run<'a> {
         let ReportedPosition { step, epoch, .. } = self.position;
         let at = Position {
             step,
-            epoch: match self.program.by_steps {
-                true => step,
-                false => epoch as u64,
+            epoch: if self.program.by_steps {
+                step
+            } else {
+                epoch as u64
             },
             epoch_ends: true,
             last: false,

@@ -72,9 +72,10 @@ pub(super) fn open() -> Result<Option<Arc<Nvml>>, String> {
 /// Keeps the session in which a GPU was read for further questions, unless any GPU is broken.
 pub(super) fn keep(session: Arc<Nvml>, device: &str, is_broken: bool) {
     let mut library = lock();
-    match is_broken {
-        true => library.broken.insert(device.to_owned()),
-        false => library.broken.remove(device),
+    if is_broken {
+        library.broken.insert(device.to_owned());
+    } else {
+        library.broken.remove(device);
     };
     // Without `loaded`, a start has failed since this session began.
     let may_keep = library.broken.is_empty() && library.loaded.is_some();

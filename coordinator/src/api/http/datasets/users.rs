@@ -59,9 +59,10 @@ impl Deletion<'_> {
             let versions = cluster.library().datasets().get(name);
             let newest = versions.and_then(|versions| versions.last().copied());
             if self.is_used_by_source(name, source, newest) {
-                users.push(match is_view(source) {
-                    true => User::FeatureView(name.clone()),
-                    false => User::Dataset(name.clone()),
+                users.push(if is_view(source) {
+                    User::FeatureView(name.clone())
+                } else {
+                    User::Dataset(name.clone())
                 });
             }
         }

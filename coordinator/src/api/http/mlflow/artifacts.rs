@@ -48,11 +48,12 @@ pub(super) fn routes() -> Router<Context> {
 
 fn check_path(path: &str) -> Result<(), Failure> {
     let is_valid = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
-    match path.len() <= PATH_BYTES_MAX && path.split('/').all(is_valid) {
-        true => Ok(()),
-        false => Err(Failure::invalid(format!(
+    if path.len() <= PATH_BYTES_MAX && path.split('/').all(is_valid) {
+        Ok(())
+    } else {
+        Err(Failure::invalid(format!(
             "{path:?} is not a valid path for a file"
-        ))),
+        )))
     }
 }
 
@@ -171,9 +172,10 @@ async fn list(
 ) -> Result<axum::Json<serde_json::Value>, Failure> {
     let found = context.runs.read(move |db| runs::files(db, &folder.path));
     let found = found.await?;
-    Ok(axum::Json(match found.is_empty() {
-        true => json!({}),
-        false => json!({ "files": found }),
+    Ok(axum::Json(if found.is_empty() {
+        json!({})
+    } else {
+        json!({ "files": found })
     }))
 }
 

@@ -280,9 +280,10 @@ impl Call<'_> {
         let wanted = key.clone();
         let read = self.runs.read(move |db| {
             let found = runs::history(db, &id, &wanted, limit, &from)?;
-            let trial = match found.entries.is_empty() {
-                true => runs::trial_of(db, &id)?,
-                false => None,
+            let trial = if found.entries.is_empty() {
+                runs::trial_of(db, &id)?
+            } else {
+                None
             };
             Ok((found, trial))
         });

@@ -68,9 +68,10 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
             "{} is in the archive, but is not stored, because files does not list it",
             path.display()
         );
-        match Some(&path) == script.as_ref() {
-            true => selection.problems.push(Problem::at_path("command", text)),
-            false => selection.notices.warnings.push(format!("command: {text}")),
+        if Some(&path) == script.as_ref() {
+            selection.problems.push(Problem::at_path("command", text));
+        } else {
+            selection.notices.warnings.push(format!("command: {text}"));
         }
     }
 

@@ -63,9 +63,10 @@ pub(super) fn name_versions(
         Some(Err(message)) => problems.push(Problem::at_path("data.valid", message)),
         None => {}
     }
-    match problems.is_empty() {
-        true => Ok(training),
-        false => Err(problems),
+    if problems.is_empty() {
+        Ok(training)
+    } else {
+        Err(problems)
     }
 }
 
@@ -85,9 +86,10 @@ fn name_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Prob
     if let Some(program) = &mut spec.program {
         program.data_files.extend(versions);
     }
-    match problems.is_empty() {
-        true => Ok(()),
-        false => Err(problems),
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(problems)
     }
 }
 

@@ -69,9 +69,10 @@ impl Client {
         bare.e_tag = bare.e_tag.map(|tag| tag.trim_matches('"').to_owned());
         let has_quotes = bare != version;
         let needs_bare = self.needs_bare_tags.load(Ordering::Relaxed);
-        let (first, second) = match needs_bare {
-            true => (bare, version),
-            false => (version, bare),
+        let (first, second) = if needs_bare {
+            (bare, version)
+        } else {
+            (version, bare)
         };
         let written = self.put_if(path, content, PutMode::Update(first)).await?;
         if written != Written::No || !has_quotes {

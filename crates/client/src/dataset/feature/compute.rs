@@ -180,12 +180,13 @@ fn missing_column<'a>(view: &'a View, names: &[String]) -> Option<&'a String> {
 
 fn list_datasets(datasets: &[DatasetDocument]) -> String {
     let names: Vec<&str> = datasets.iter().map(|d| d.name.as_str()).collect();
-    match names.is_empty() {
-        true => "there are no datasets yet".to_owned(),
-        false => format!(
+    if names.is_empty() {
+        "there are no datasets yet".to_owned()
+    } else {
+        format!(
             "there are the datasets {}",
             text::cut(&names.join(", "), 200)
-        ),
+        )
     }
 }
 
@@ -200,9 +201,10 @@ fn invalid_query(view: &View, datasets: &[DatasetDocument], error: &rusqlite::Er
         return documents::has_no_rows(&files.name).context(&view.name);
     }
     let failure = Error::invalid(format!("{}: sql: {error}", view.name));
-    match error.contains("no such table") {
-        true => failure.hint(list_datasets(datasets)),
-        false => failure,
+    if error.contains("no such table") {
+        failure.hint(list_datasets(datasets))
+    } else {
+        failure
     }
 }
 

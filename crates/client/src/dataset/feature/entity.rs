@@ -17,17 +17,19 @@ const ANY_ENTITY: &str = "id";
 /// - `data`: the settings after [`name_entities`].
 /// - `entity`: the name of the column in the view.
 pub fn entity_column<'a>(data: &'a DataSpec, entity: &'a str) -> &'a str {
-    match entity != ANY_ENTITY && is_named(data, entity) {
-        true => entity,
-        false => data.entity.as_deref().unwrap_or_default(),
+    if entity != ANY_ENTITY && is_named(data, entity) {
+        entity
+    } else {
+        data.entity.as_deref().unwrap_or_default()
     }
 }
 
 /// How a column is written in `data.drop`.
 pub fn drop_entry(name: &str) -> String {
-    match glob::is_pattern(name) {
-        true => glob::escape(name),
-        false => name.to_owned(),
+    if glob::is_pattern(name) {
+        glob::escape(name)
+    } else {
+        name.to_owned()
     }
 }
 

@@ -10,9 +10,10 @@ use crate::shard_positions;
 
 /// `has_long_last`: whether the rest of the rows is added to the last full batch.
 fn batches(rows: u64, size: u64, per_step: u64, has_long_last: bool) -> Batches {
-    let count = match has_long_last {
-        true => (rows / size).max(1),
-        false => rows.div_ceil(size),
+    let count = if has_long_last {
+        (rows / size).max(1)
+    } else {
+        rows.div_ceil(size)
     };
     Batches {
         rows,
@@ -23,9 +24,10 @@ fn batches(rows: u64, size: u64, per_step: u64, has_long_last: bool) -> Batches 
 }
 
 fn positions(batches: &Batches, batch: u64, shard: u32, shards: u32) -> Range<u64> {
-    let size = match batch + 1 == batches.count {
-        true => batches.last_size(),
-        false => batches.size,
+    let size = if batch + 1 == batches.count {
+        batches.last_size()
+    } else {
+        batches.size
     };
     shard_positions(batch * batches.size, size, shard, shards)
 }

@@ -68,9 +68,10 @@ impl Dialect {
         }
         let (_, found, rows) = best.unwrap_or((0.0, b',', Vec::new()));
         let split = |delimiter, mut rows: Vec<Vec<String>>| {
-            let preamble_rows = match finds_titles {
-                true => count_title_rows(&rows),
-                false => 0,
+            let preamble_rows = if finds_titles {
+                count_title_rows(&rows)
+            } else {
+                0
             };
             rows.drain(..preamble_rows);
             Dialect {
@@ -121,9 +122,10 @@ impl Dialect {
         let width = common_width(below);
         // R leaves out the name of the first column. But one name above `5 EUR` is the name of both words.
         let has_row_names = first.len() + 1 == width && first.len() > 1;
-        match below.is_empty() {
-            true => first.len() > 1 && first.iter().all(|cell| is_number(cell)),
-            false => regularity(below) >= REGULAR_MIN && (first.len() == width || has_row_names),
+        if below.is_empty() {
+            first.len() > 1 && first.iter().all(|cell| is_number(cell))
+        } else {
+            regularity(below) >= REGULAR_MIN && (first.len() == width || has_row_names)
         }
     }
 

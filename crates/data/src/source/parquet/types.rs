@@ -34,9 +34,10 @@ impl ColumnTypes {
         let plain = ArrowReaderMetadata::load(file, skipped.clone())?;
         let metadata = plain.metadata().clone();
         let integers = wide_integers(&metadata);
-        let options = match integers.is_empty() {
-            true => ArrowReaderOptions::new(),
-            false => skipped,
+        let options = if integers.is_empty() {
+            ArrowReaderOptions::new()
+        } else {
+            skipped
         };
         let loaded = ArrowReaderMetadata::try_new(metadata.clone(), options.clone())?;
         let loaded = match with_microseconds(&metadata, loaded.schema()) {
@@ -204,9 +205,10 @@ fn with_microseconds(metadata: &ParquetMetaData, schema: &Schema) -> Option<Sche
                 DataType::Timestamp(TimeUnit::Nanosecond, _)
             );
         let kind = DataType::Timestamp(TimeUnit::Microsecond, None);
-        match is_int96 {
-            true => Arc::new(field.as_ref().clone().with_data_type(kind)),
-            false => field.clone(),
+        if is_int96 {
+            Arc::new(field.as_ref().clone().with_data_type(kind))
+        } else {
+            field.clone()
         }
     });
     (!int96.is_empty()).then(|| Schema::new(fields.collect::<Vec<_>>()))

@@ -342,9 +342,10 @@ impl Ledger {
             .map(|gpu| (*gpu).clone())
             .collect();
         let others_work = |one: &&Incident| !one.site.gpus.is_empty() && self.has_worked_since(one);
-        match common.is_empty() && incidents.iter().all(others_work) {
-            true => used.into_iter().cloned().collect(),
-            false => common,
+        if common.is_empty() && incidents.iter().all(others_work) {
+            used.into_iter().cloned().collect()
+        } else {
+            common
         }
     }
 

@@ -46,9 +46,10 @@ impl Health {
         worker: WorkerId,
         status: &WorkerStatus,
     ) {
-        match status.troubles.is_empty() {
-            true => self.troubled.remove(&worker),
-            false => self.troubled.insert(worker),
+        if status.troubles.is_empty() {
+            self.troubled.remove(&worker);
+        } else {
+            self.troubled.insert(worker);
         };
         let loading = status.loading.iter();
         self.loaded

@@ -292,9 +292,10 @@ impl Leader {
         // A new leader has no description of a worker that has not connected to it.
         let is_job = |state: &WorkerState| state.info.labels.contains_key(JOB_LABEL);
         let at = time.wall;
-        let (cause, command) = match cluster.worker(worker).is_some_and(is_job) {
-            true => (LostCause::JobEnded, Command::EndJob { worker, at }),
-            false => (LostCause::WorkerGone, Command::Lose { worker, at }),
+        let (cause, command) = if cluster.worker(worker).is_some_and(is_job) {
+            (LostCause::JobEnded, Command::EndJob { worker, at })
+        } else {
+            (LostCause::WorkerGone, Command::Lose { worker, at })
         };
         let state = cluster.worker(worker).into_iter();
         let members: Vec<AttemptId> = state

@@ -38,12 +38,12 @@ pub(in crate::leader) fn decide_idle(sweep: &Sweep, is_alone: bool, is_suggestin
     let needs_slots = has_waiting || sweep.trials_left() > 0 || sweep.next_move().is_some();
     let others_run = sweep.running().iter().any(is_regular) && !sweep.is_confirming();
     let has_idle_slots = is_alone && !needs_slots && others_run;
-    match early.iter().any(is_active) {
-        true if !has_idle_slots => Idle::Recall,
-        _ if has_idle_slots && !is_suggesting && !sweep.early_candidates().is_empty() => {
-            Idle::Train
-        }
-        _ => Idle::Nothing,
+    if !has_idle_slots && early.iter().any(is_active) {
+        Idle::Recall
+    } else if has_idle_slots && !is_suggesting && !sweep.early_candidates().is_empty() {
+        Idle::Train
+    } else {
+        Idle::Nothing
     }
 }
 

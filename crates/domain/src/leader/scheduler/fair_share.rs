@@ -150,10 +150,11 @@ impl Position {
         if !own.is_movable || own.class != other.class {
             return own.is_movable && own.class > other.class;
         }
-        match self.account == waiting.account {
+        if self.account == waiting.account {
             // A sweep's waiting trials are behind all its running ones, so it never interrupts itself.
-            true => (own.in_sweep, own.is_long) > (other.in_sweep, other.is_long),
-            false => self.account.on_gpus == waiting.account.on_gpus && self.ahead > waiting.ahead,
+            (own.in_sweep, own.is_long) > (other.in_sweep, other.is_long)
+        } else {
+            self.account.on_gpus == waiting.account.on_gpus && self.ahead > waiting.ahead
         }
     }
 }

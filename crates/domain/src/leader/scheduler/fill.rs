@@ -169,9 +169,10 @@ impl<'a> Fill<'a> {
         let has_population = sweep.scheduler().kind().population().is_some();
         let has_end = |p: &Pending| p.ends.iter().any(|(trial, _)| trial.sweep == sweep.id);
         let must_wait = self.is_promoting || (has_population && pending().any(has_end));
-        Some(match must_wait {
-            true => Need::Soon(&[]),
-            false => Need::Move(next),
+        Some(if must_wait {
+            Need::Soon(&[])
+        } else {
+            Need::Move(next)
         })
     }
 
@@ -203,9 +204,10 @@ impl<'a> Fill<'a> {
         if !self.commands.is_empty() {
             actions.push(leader.propose(self.commands, self.pending));
         }
-        let advance = match leader.may_queue(self.sweep) {
-            true => (2 * self.capacity).saturating_sub(self.seen - self.delayed),
-            false => 0,
+        let advance = if leader.may_queue(self.sweep) {
+            (2 * self.capacity).saturating_sub(self.seen - self.delayed)
+        } else {
+            0
         };
         // Trials that fail at once must not be replaced by ever more new ones.
         let wanted = (self.new + advance).saturating_sub(self.delayed);

@@ -47,9 +47,10 @@ impl Leader {
             }
         }
         let needs_slots = self.agenda.heads().next().is_some();
-        let (starts, load) = match needs_slots {
-            true => Round::new(self, time, cluster, load).play(&turns),
-            false => (vec![], load),
+        let (starts, load) = if needs_slots {
+            Round::new(self, time, cluster, load).play(&turns)
+        } else {
+            (vec![], load)
         };
         actions.extend(starts);
         actions.extend(self.move_from_full_disk(time, cluster, &load));

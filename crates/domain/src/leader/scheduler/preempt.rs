@@ -213,8 +213,9 @@ fn decide_loss(now: WallMs, sweep: &Sweep, trial: &Trial, is_queued: bool) -> Op
         return None;
     }
     // Built-in models save when they are told to. Programs may go back to their last checkpoint.
-    Some(match is_built_in {
-        true => 0,
-        false => since(saved.map_or(started, |saved| saved.written.max(started))),
+    Some(if is_built_in {
+        0
+    } else {
+        since(saved.map_or(started, |saved| saved.written.max(started)))
     })
 }

@@ -76,9 +76,10 @@ impl<'a> Round<'a> {
         load: Load,
     ) -> Round<'a> {
         let is_alone = leader.agenda.on_workers() <= 1;
-        let (holders, lines) = match is_alone {
-            true => Default::default(),
-            false => leader.holders(cluster),
+        let (holders, lines) = if is_alone {
+            Default::default()
+        } else {
+            leader.holders(cluster)
         };
         Round {
             proposed: leader.proposed_trials(),

@@ -94,9 +94,10 @@ impl Leader {
             let would_start = || {
                 decide_starts(cluster, self.abilities(), spec, load, may_queue, reachable).is_ok()
             };
-            match lacks_time.get() && would_start() {
-                true => Skip::TooLittleTime,
-                false => skip,
+            if lacks_time.get() && would_start() {
+                Skip::TooLittleTime
+            } else {
+                skip
             }
         })
     }

@@ -79,9 +79,10 @@ impl Usage {
             Some(record.ended.as_ref()?.0.0.saturating_sub(record.started.0))
         };
         let history = sweep.live_trial(id.number)?.history.iter();
-        match history.filter_map(lasted).reduce(u64::saturating_add)? < self.short_ms {
-            true => self.short.insert(kind_of(sweep)),
-            false => self.short.remove(&kind_of(sweep)),
+        if history.filter_map(lasted).reduce(u64::saturating_add)? < self.short_ms {
+            self.short.insert(kind_of(sweep));
+        } else {
+            self.short.remove(&kind_of(sweep));
         };
         Some(())
     }

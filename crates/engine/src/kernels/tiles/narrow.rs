@@ -29,9 +29,10 @@ impl<S: Simd, T: Step, const R: usize, const P: usize, const V: usize> Tiles<S, 
         let terms = operands.left.columns.len();
         let panels = operands.right.chunks(P * terms);
         for (first, right) in (0..).step_by(P * LANES).zip(panels) {
-            match right.len() < P * terms {
-                true => self.add_panels::<1>(left, right, operands.output, first),
-                false => self.add_panels::<P>(left, right, operands.output, first),
+            if right.len() < P * terms {
+                self.add_panels::<1>(left, right, operands.output, first);
+            } else {
+                self.add_panels::<P>(left, right, operands.output, first);
             }
         }
     }

@@ -15,9 +15,12 @@ impl Rule {
         g: Tensor<1>,
         states: &mut [Option<Tensor<1>>; 2],
     ) -> Tensor<1> {
-        let decayed = |g: Tensor<1>, decay: f32| match decay == 0.0 {
-            true => g,
-            false => p.clone().mul_scalar(decay) + g,
+        let decayed = |g: Tensor<1>, decay: f32| {
+            if decay == 0.0 {
+                g
+            } else {
+                p.clone().mul_scalar(decay) + g
+            }
         };
         let mut moments = |g: &Tensor<1>, betas: [f32; 2]| {
             let new = [g.clone(), g.clone().square()];
@@ -46,9 +49,10 @@ impl Rule {
                         Some(v) => v.mul_scalar(momentum) + g.clone(),
                         None => g.clone(),
                     };
-                    g = match nesterov {
-                        true => v.clone().mul_scalar(momentum) + g,
-                        false => v.clone(),
+                    g = if nesterov {
+                        v.clone().mul_scalar(momentum) + g
+                    } else {
+                        v.clone()
                     };
                     states[0] = Some(v);
                 }

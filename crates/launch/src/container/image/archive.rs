@@ -52,9 +52,10 @@ pub fn copy_without_tags(from: impl Read, to: impl Write) -> io::Result<()> {
             continue;
         }
         let mut list: Value = serde_json::from_reader(BufReader::new(entry.take(LIST_BYTES_MAX)))?;
-        let (images, key) = match list.is_array() {
-            true => (Some(&mut list), "RepoTags"),
-            false => (list.get_mut("manifests"), "annotations"),
+        let (images, key) = if list.is_array() {
+            (Some(&mut list), "RepoTags")
+        } else {
+            (list.get_mut("manifests"), "annotations")
         };
         match images.and_then(Value::as_array_mut) {
             Some(images) => {

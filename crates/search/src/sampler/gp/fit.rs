@@ -214,9 +214,10 @@ pub(super) fn fit_uncertain(
     }
     let warping = FitData { warped, ..plain };
     let warped_fit = maximise_posterior(&warping, values, Some(&plain_fit.1));
-    match warped_fit.0 > plain_fit.0 + WARPING_GAIN_MIN {
-        true => warping.kernel(&warped_fit.1),
-        false => plain.kernel(&plain_fit.1),
+    if warped_fit.0 > plain_fit.0 + WARPING_GAIN_MIN {
+        warping.kernel(&warped_fit.1)
+    } else {
+        plain.kernel(&plain_fit.1)
     }
 }
 

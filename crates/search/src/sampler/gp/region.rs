@@ -102,17 +102,19 @@ fn side(losses: impl Iterator<Item = Option<f64>>, dimensions: usize) -> f64 {
     let mut failures = 0;
     for (i, loss) in losses.enumerate() {
         let loss = loss.unwrap_or(f64::INFINITY);
-        let is_better = match best.is_finite() {
-            true => loss < best - IMPROVEMENT_MIN * best.abs(),
-            false => loss.is_finite(),
+        let is_better = if best.is_finite() {
+            loss < best - IMPROVEMENT_MIN * best.abs()
+        } else {
+            loss.is_finite()
         };
         best = best.min(loss);
         if i < STARTUP {
             continue;
         }
-        (successes, failures) = match is_better {
-            true => (successes + 1, 0),
-            false => (0, failures + 1),
+        (successes, failures) = if is_better {
+            (successes + 1, 0)
+        } else {
+            (0, failures + 1)
         };
         if successes == SUCCESSES {
             side = f64::min(side * 2.0, SIDE_MAX);

@@ -111,9 +111,12 @@ fn if_early_results_are_reliable_few_trials_train_to_the_end() {
 
 #[test]
 fn if_early_results_say_nothing_most_trials_train_to_the_end() {
-    let report = |number, at| match at < 20 {
-        true => loss(number, at, 2.0 + draw(number, 1)),
-        false => loss(number, at, draw(number, 0)),
+    let report = |number, at| {
+        if at < 20 {
+            loss(number, at, 2.0 + draw(number, 1))
+        } else {
+            loss(number, at, draw(number, 0))
+        }
     };
     for kind in [PAUSING, STOPPING] {
         let complete = Search::run(kind, 200, report).complete();

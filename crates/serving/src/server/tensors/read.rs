@@ -169,18 +169,21 @@ pub fn decode_content(content_type: Option<&str>, data: Vec<Value>) -> Result<Ve
 
 /// Bytes as they are in JSON: an encoded image in base64, and anything else as text.
 pub fn bytes_value(bytes: &[u8]) -> Value {
-    match is_encoded_image(bytes) {
-        true => BASE64_STANDARD.encode(bytes).into(),
-        false => String::from_utf8_lossy(bytes).into(),
+    if is_encoded_image(bytes) {
+        BASE64_STANDARD.encode(bytes).into()
+    } else {
+        String::from_utf8_lossy(bytes).into()
     }
 }
 
 /// A binary number with the meaning that it has in JSON; see [`limits::standard_json`].
 pub fn float(number: f64) -> Value {
-    match number.is_infinite() {
-        true if number > 0.0 => "Infinity".into(),
-        true => "-Infinity".into(),
-        false => number.into(),
+    if !number.is_infinite() {
+        number.into()
+    } else if number > 0.0 {
+        "Infinity".into()
+    } else {
+        "-Infinity".into()
     }
 }
 

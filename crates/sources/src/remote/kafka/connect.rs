@@ -69,9 +69,10 @@ pub fn connect(remote: &Remote) -> Result<(Client, String), Error> {
             KafkaError::ClientConfig(_, problem, name, _) => format!("{name}: {problem}"),
             other => other.to_string(),
         };
-        let hint = match cfg!(feature = "kafka-tls") {
-            true => "correct the settings after ? in the address",
-            false => "for encryption and SCRAM, build bonfire with the feature kafka-tls",
+        let hint = if cfg!(feature = "kafka-tls") {
+            "correct the settings after ? in the address"
+        } else {
+            "for encryption and SCRAM, build bonfire with the feature kafka-tls"
         };
         let failure = Error::invalid(text).hint(hint);
         failure.context(remote.display_name())

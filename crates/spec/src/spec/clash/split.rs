@@ -20,12 +20,13 @@ pub(super) fn find(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
     let test = split.test;
     let shares = ["data.split.train", "data.split.valid", "data.split.test"];
     if train + valid + test > 1.0 + 1e-9 {
-        let (others, paths) = match test > 0.0 {
-            true => (
+        let (others, paths) = if test > 0.0 {
+            (
                 format!(", valid {valid} and test {test}"),
                 shares.as_slice(),
-            ),
-            false => (format!(" and valid {valid}"), &shares[..2]),
+            )
+        } else {
+            (format!(" and valid {valid}"), &shares[..2])
         };
         push(paths, format!("{train}{others} add up to more than 1"));
     } else if train <= 0.0 {

@@ -159,9 +159,10 @@ pub(in super::super) const FIELDS: &[Field] = &[
             unsupported: &["steps", "second"],
         },
         "unit of min, max, patience and interval; only your own programs can use step",
-        |s| match s.program.as_ref().is_some_and(|program| program.by_steps) {
-            true => Some("step".into()),
-            false => Some("epoch".into()),
+        |s| if s.program.as_ref().is_some_and(|program| program.by_steps) {
+            Some("step".into())
+        } else {
+            Some("epoch".into())
         },
         |s, v| {
             if let Some(program) = &mut s.program {

@@ -54,13 +54,14 @@ fn exponent_bytes(number: &str, rest: &str) -> usize {
     let length = rest.len() - after.len();
     // In a name such as `s3e12`, the letter is no exponent. Numbers are printed with a point, or with the exponent's sign.
     let is_exponent = number.contains('.') || digits.len() < signed.len();
-    match is_exponent
+    if is_exponent
         && format!("{number}{}", &rest[..length])
             .parse::<f64>()
             .is_ok()
     {
-        true => length,
-        false => 0,
+        length
+    } else {
+        0
     }
 }
 
@@ -74,9 +75,10 @@ fn compile(pattern: &str) -> Result<Regex, String> {
         let reason = reason.trim_start_matches("error: ").trim_end_matches('.');
         format!("is not a valid regular expression: {reason}")
     })?;
-    match regex.captures_len() > 1 {
-        true => Ok(regex),
-        false => Err("needs parentheses around the number, as in 'loss: ([0-9.eE+-]+)'".to_owned()),
+    if regex.captures_len() > 1 {
+        Ok(regex)
+    } else {
+        Err("needs parentheses around the number, as in 'loss: ([0-9.eE+-]+)'".to_owned())
     }
 }
 

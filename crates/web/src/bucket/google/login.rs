@@ -31,9 +31,10 @@ enum Identity {
 impl Login {
     pub(super) fn parse(file: &Value, http: Client) -> Result<Login, String> {
         let address = text_at(file, "service_account_impersonation_url");
-        let (source, address) = match file["type"] == "impersonated_service_account" {
-            true => (&file["source_credentials"], Some(address?)),
-            false => (file, address.ok()),
+        let (source, address) = if file["type"] == "impersonated_service_account" {
+            (&file["source_credentials"], Some(address?))
+        } else {
+            (file, address.ok())
         };
         let identity = match text_at(source, "type")?.as_str() {
             "authorized_user" => Identity::User(source.clone()),

@@ -81,9 +81,10 @@ pub async fn unpack(
                 (kept.join(&part.name).join(name), offset),
                 (fetcher.cache.path(blob.digest), 0),
             ];
-            match first == to {
-                true => rounds[0].push((blob, sources.to_vec(), to)),
-                false => rounds[1].push((blob, vec![first], to)),
+            if first == to {
+                rounds[0].push((blob, sources.to_vec(), to));
+            } else {
+                rounds[1].push((blob, vec![first], to));
             }
         }
     }

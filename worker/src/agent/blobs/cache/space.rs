@@ -53,9 +53,10 @@ impl Cache {
         // Usually there is plenty of space, and the folder need not be read.
         let for_rows = share_for_rows(free_bytes(&self.inner.dir));
         let is_tight = missing > 0 && for_rows < self.lock().used().saturating_add(missing);
-        let capacity = match is_tight {
-            true => self.capacity(),
-            false => self.inner.bytes_max,
+        let capacity = if is_tight {
+            self.capacity()
+        } else {
+            self.inner.bytes_max
         };
         let mut state = self.lock();
         let is_new = |(digest, _): &(&Digest, &u64)| !state.claimed.contains_key(digest);

@@ -73,9 +73,10 @@ fn add_folder(
         let metadata = item.metadata()?;
         let time = (metadata.mtime(), metadata.mtime_nsec());
         if metadata.is_dir() {
-            match add_folder(&path, prefix, newest, seal)? {
-                true => has_files = true,
-                false => fs::remove_dir(&path)?,
+            if add_folder(&path, prefix, newest, seal)? {
+                has_files = true;
+            } else {
+                fs::remove_dir(&path)?;
             }
         } else if metadata.is_file() && newest.is_none_or(|newest| time <= newest) {
             let mut hash = blake3::Hasher::new();

@@ -53,10 +53,10 @@ impl Shells {
             std::thread::sleep(CHECK_INTERVAL);
         }
         for child in children(shell) {
-            match is_plain_shell(child, self.has_terminal) {
-                true => self.stop(child),
-                false if is_filter(child) => {}
-                false => self.commands.push(child),
+            if is_plain_shell(child, self.has_terminal) {
+                self.stop(child);
+            } else if !is_filter(child) {
+                self.commands.push(child);
             }
         }
     }

@@ -180,11 +180,12 @@ impl Stop {
             self.is_signalled = true;
             return Action::Terminate;
         }
-        match self.expire(facts, self.save) {
-            true => Action::Kill {
+        if self.expire(facts, self.save) {
+            Action::Kill {
                 after: facts.now - self.since,
-            },
-            false => Action::Wait,
+            }
+        } else {
+            Action::Wait
         }
     }
 

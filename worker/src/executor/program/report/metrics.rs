@@ -186,9 +186,10 @@ impl MetricsFile {
         if line.trim_ascii().is_empty() {
             return;
         }
-        let mut parsed = match line.len() > LINE_BYTES_MAX {
-            true => Err(format!("longer than {LINE_BYTES_MAX} bytes")),
-            false => parse(&String::from_utf8_lossy(&line)),
+        let mut parsed = if line.len() > LINE_BYTES_MAX {
+            Err(format!("longer than {LINE_BYTES_MAX} bytes"))
+        } else {
+            parse(&String::from_utf8_lossy(&line))
         };
         let time = self.next_time.take();
         if let Ok(line) = &mut parsed {

@@ -112,12 +112,13 @@ impl Printed {
         } else {
             [None, Some(self.bars.add_line(&text, value).to_owned())]
         };
-        let warning = match self.bars.shows_old_values && !was_old {
-            true => format!(
+        let warning = if self.bars.shows_old_values && !was_old {
+            format!(
                 "{}\n",
                 json!({ "bonfire": { "warning": ["bar-value", OLD_VALUES] } })
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         };
         let read = |text: String| {
             Some((
@@ -147,9 +148,10 @@ impl Printed {
             } else if name == self.objective {
                 objective = Some(place_in(line, text));
             }
-            match POSITION.contains(&name) {
-                true => self.position.insert(name.to_owned(), value_of(text)),
-                false => values.insert(name.to_owned(), value_of(text)),
+            if POSITION.contains(&name) {
+                self.position.insert(name.to_owned(), value_of(text));
+            } else {
+                values.insert(name.to_owned(), value_of(text));
             };
         }
         for name in self.not_finite(line) {

@@ -61,13 +61,14 @@ impl Reported {
             Some(advice) => format!("{objective}; it reported no metrics: {advice}"),
             None => self.describe(objective),
         };
-        match self.left_out.contains_key(objective) {
+        if self.left_out.contains_key(objective) {
             // The name is right, and other parameters may give a value.
-            true => failed(
+            failed(
                 Failure::Unusable,
                 format!("{}: {text}", Failure::NoObjective),
-            ),
-            false => failed(Failure::NoObjective, text),
+            )
+        } else {
+            failed(Failure::NoObjective, text)
         }
     }
 

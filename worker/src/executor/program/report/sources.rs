@@ -68,9 +68,10 @@ impl Sources {
             parameters.retain(|name, _| file.as_ref().is_none_or(|file| !file.has(name)));
             Unread::watch(program, sweep, &parameters, &folder.params)
         };
-        let first_epoch = match reads_events {
-            true => order.first_epoch,
-            false => first_printed_epoch(trial, program),
+        let first_epoch = if reads_events {
+            order.first_epoch
+        } else {
+            first_printed_epoch(trial, program)
         };
         let from_epoch = order.from.as_ref().map_or(0, |from| from.epoch);
         let mut file = MetricsFile::new(folder.metrics.clone());
@@ -131,9 +132,10 @@ pub fn first_printed_epoch(trial: &Trial<'_>, program: &Program) -> FirstEpoch {
     let objective = &trial.spec.objective.metric;
     let is_printed = |name: &str| program.metrics.contains_key(name);
     let has_epochs = is_printed("epoch") && (objective.is_empty() || is_printed(objective));
-    match has_epochs && trial.is_reporter() {
-        true => trial.begin.order.first_epoch,
-        false => FirstEpoch::One,
+    if has_epochs && trial.is_reporter() {
+        trial.begin.order.first_epoch
+    } else {
+        FirstEpoch::One
     }
 }
 

@@ -162,8 +162,9 @@ pub fn new_archive<W: io::Write>(to: W) -> tar::Builder<W> {
 pub fn append(archive: &mut tar::Builder<impl io::Write>, path: &Path) -> io::Result<()> {
     let name = path.file_name();
     let name = name.ok_or_else(|| io::Error::other("it has no name"))?;
-    match fs::metadata(path)?.is_dir() {
-        true => archive.append_dir_all(name, path),
-        false => archive.append_path_with_name(path, name),
+    if fs::metadata(path)?.is_dir() {
+        archive.append_dir_all(name, path)
+    } else {
+        archive.append_path_with_name(path, name)
     }
 }

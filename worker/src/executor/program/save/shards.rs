@@ -184,9 +184,10 @@ impl Shards {
         }
         let new_copy = self.folder.join("copy");
         remove(&new_copy)?;
-        match path.is_dir() {
-            true => copy(path, &new_copy)?,
-            false => fs::copy(path, &new_copy).map(drop)?,
+        if path.is_dir() {
+            copy(path, &new_copy)?;
+        } else {
+            fs::copy(path, &new_copy).map(drop)?;
         }
         merge(&new_copy, &folder.join(name))
     }

@@ -257,9 +257,10 @@ fn start_hook(
 
 /// Those of the program on this member.
 fn processes(spool: &Path, is_detached: bool) -> Vec<u32> {
-    match is_detached {
-        true => container::processes(spool),
-        false => descendants(std::process::id()),
+    if is_detached {
+        container::processes(spool)
+    } else {
+        descendants(std::process::id())
     }
 }
 

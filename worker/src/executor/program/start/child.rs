@@ -212,10 +212,12 @@ pub fn signal_delay(status: &io::Result<ExitStatus>) -> Duration {
     let is_by_signal = |status: &ExitStatus| {
         status.signal() == Some(libc::SIGTERM) || status.code() == Some(128 + libc::SIGTERM)
     };
-    match status.as_ref().is_ok_and(is_by_signal) {
-        true => Duration::from_secs(1),
-        false if SlurmJob::current().is_some() => Duration::from_millis(250),
-        false => Duration::ZERO,
+    if status.as_ref().is_ok_and(is_by_signal) {
+        Duration::from_secs(1)
+    } else if SlurmJob::current().is_some() {
+        Duration::from_millis(250)
+    } else {
+        Duration::ZERO
     }
 }
 

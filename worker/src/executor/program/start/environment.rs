@@ -137,9 +137,10 @@ impl Environment {
                 return symlink(to.join(inner), copy);
             }
             // Packages may have gigabytes, and installers replace files instead of writing into them.
-            match environments.iter().any(|venv| path.starts_with(venv)) {
-                true => link_file(path, copy),
-                false => copy_file(path, copy),
+            if environments.iter().any(|venv| path.starts_with(venv)) {
+                link_file(path, copy)
+            } else {
+                copy_file(path, copy)
             }
         })
     }

@@ -268,10 +268,11 @@ fn variables(
     } else {
         host
     };
-    let interface = match is_local {
-        true => Some("lo".to_owned()),
+    let interface = if is_local {
+        Some("lo".to_owned())
+    } else {
         // If the host name resolves to a loopback address, Gloo would only listen there.
-        false => interface_of(&member.host),
+        interface_of(&member.host)
     };
     let mut variables = vec![
         ("RANK", member.id.to_string()),

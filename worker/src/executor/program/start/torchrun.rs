@@ -24,9 +24,10 @@ impl Nodes {
 
 /// torchrun takes the default of each option from a variable `PET_OPTION`. All programs get these, since a script may start it, too.
 pub fn defaults(nodes: &Nodes) -> [(&'static str, String); 4] {
-    let host = match nodes.host.contains(':') {
-        true => format!("[{}]", nodes.host),
-        false => nodes.host.clone(),
+    let host = if nodes.host.contains(':') {
+        format!("[{}]", nodes.host)
+    } else {
+        nodes.host.clone()
     };
     [
         ("PET_NNODES", nodes.count.to_string()),

@@ -78,9 +78,12 @@ fn read(path: &Path) -> String {
 
 /// `choices`: for each member, the first one whose files it sees. In containers, that one may see yet another; it is no host then.
 fn decide_hosts(choices: &[usize]) -> Vec<usize> {
-    let host = |(rank, choice): (usize, &usize)| match choices.get(*choice) == Some(choice) {
-        true => *choice,
-        false => rank,
+    let host = |(rank, choice): (usize, &usize)| {
+        if choices.get(*choice) == Some(choice) {
+            *choice
+        } else {
+            rank
+        }
     };
     choices.iter().enumerate().map(host).collect()
 }

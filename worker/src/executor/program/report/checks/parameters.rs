@@ -55,9 +55,10 @@ impl Unread {
         let mut bytes = [0; 8 * EVENT_BYTES];
         let count = self.events.read(&mut bytes).unwrap_or(0);
         for event in bytes[..count].chunks(EVENT_BYTES) {
-            match event.starts_with(&self.watch.to_ne_bytes()) {
-                true => self.is_read = true,
-                false => self.is_copy_read = true,
+            if event.starts_with(&self.watch.to_ne_bytes()) {
+                self.is_read = true;
+            } else {
+                self.is_copy_read = true;
             }
         }
         // A script that has imported the module may use a parameter at any time.

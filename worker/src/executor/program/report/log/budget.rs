@@ -52,9 +52,10 @@ impl<P: FnMut(&str)> Budget<P> {
         if line.ends_with('\n') {
             self.unfinished = (now + UNFINISHED_FIRST, String::new());
         }
-        match self.waiting == 0 && self.bytes > 0 {
-            true => self.log(&line),
-            false => self.waiting += 1,
+        if self.waiting == 0 && self.bytes > 0 {
+            self.log(&line);
+        } else {
+            self.waiting += 1;
         }
         self.since_gap = self.since_gap.map(|lines| lines + 1);
         if self.end.len() == END_LINES {

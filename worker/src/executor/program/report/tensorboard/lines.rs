@@ -270,9 +270,10 @@ impl Lines {
             line.epoch = Some(epoch);
         }
         for (name, value) in step.values {
-            match value.is_finite() {
-                true => line.metrics.push((name, value)),
-                false => line.not_finite.push(name),
+            if value.is_finite() {
+                line.metrics.push((name, value));
+            } else {
+                line.not_finite.push(name);
             }
         }
         line

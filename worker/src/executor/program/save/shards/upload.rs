@@ -119,9 +119,10 @@ pub(super) fn upload(
     let state = if joined.is_ok() { 0.0 } else { FAILED };
     let states = group.all_gather(tag + 2, &[state]).map_err(group_error)?;
     let is_refused = joined.is_ok() && states.concat().contains(&FAILED);
-    Ok(match is_refused {
-        true => Err(io::Error::other("the first worker cannot join its parts")),
-        false => joined,
+    Ok(if is_refused {
+        Err(io::Error::other("the first worker cannot join its parts"))
+    } else {
+        joined
     })
 }
 

@@ -215,9 +215,12 @@ impl<'a> Case<'a> {
         let may_come = following.is_none() && !trains_on && self.horizon < limit && expects_line;
 
         // Whether a value belongs to the save that it follows by `wait`, if another save or value is `other` away.
-        let is_later = |other: Duration, saves_first: bool| match saves_first {
-            true => wait <= AT_ONCE.max(other.saturating_mul(VALIDATION_FACTOR)),
-            false => other > DELAY_MAX && wait <= AT_ONCE.max(other / AT_ONCE_FACTOR),
+        let is_later = |other: Duration, saves_first: bool| {
+            if saves_first {
+                wait <= AT_ONCE.max(other.saturating_mul(VALIDATION_FACTOR))
+            } else {
+                other > DELAY_MAX && wait <= AT_ONCE.max(other / AT_ONCE_FACTOR)
+            }
         };
         let is_initial =
             before.is_some_and(|value| (value.position.step, value.position.epoch) == (0, 0));

@@ -45,9 +45,10 @@ fn meaning(before: &str) -> Option<Ranks> {
     let before = before.trim_end_matches(['-', '_', '=', '.']);
     let word = before.rsplit(|c: char| !c.is_ascii_alphabetic()).next()?;
     let is_among = |words: &[&str]| words.iter().any(|one| one.eq_ignore_ascii_case(word));
-    match is_among(&RANK_WORDS) {
-        true => Some(Ranks::Named),
-        false => (!is_among(&PROGRESS_WORDS)).then_some(Ranks::Possible),
+    if is_among(&RANK_WORDS) {
+        Some(Ranks::Named)
+    } else {
+        (!is_among(&PROGRESS_WORDS)).then_some(Ranks::Possible)
     }
 }
 

@@ -79,11 +79,15 @@ fn new_files(folder: &Path, since: SystemTime, is_skipped: impl Fn(&Path) -> boo
             if !(is_new || file.is_dir()) || name.starts_with('.') || SKIPPED.contains(&&*name) {
                 continue;
             }
-            match is_new {
-                _ if is_skipped(&path) => {}
-                true => found.push(path),
-                false if is_changed => open.push_front(path),
-                false => open.push_back(path),
+            if is_skipped(&path) {
+                continue;
+            }
+            if is_new {
+                found.push(path);
+            } else if is_changed {
+                open.push_front(path);
+            } else {
+                open.push_back(path);
             }
         }
     }

@@ -224,15 +224,16 @@ impl Running {
         if self.notes.launcher.is_none() {
             let messages = self.messages();
             let error = Vec::from_iter(messages.split_whitespace()).join(" ");
-            return match error.contains("/bin/sh") {
-                true => failed(
+            return if error.contains("/bin/sh") {
+                failed(
                     Failure::Unusable,
                     format!("the image needs /bin/sh: {error}"),
-                ),
-                false => failed(
+                )
+            } else {
+                failed(
                     Failure::Command,
                     format!("{runtime} could not start the container: {error}"),
-                ),
+                )
             };
         }
         if let Some(bytes) = self.exceeded_limit() {

@@ -97,9 +97,12 @@ impl Launch<'_> {
         let all = &self.variables.0;
         let text = warn_of_unmounted((self.program, program), all, &mounts, Path::exists);
         // The operator's options may mount anything.
-        let text = text.map(|text| match engine.options.is_empty() {
-            true => text,
-            false => format!("{text}. Ignore this if the worker's container options mount it"),
+        let text = text.map(|text| {
+            if engine.options.is_empty() {
+                text
+            } else {
+                format!("{text}. Ignore this if the worker's container options mount it")
+            }
         });
         if let Some(text) = text.filter(|_| self.trial.is_reporter()) {
             self.trial.outbox.warn("mounts", &text);
@@ -142,13 +145,14 @@ impl Launch<'_> {
         let engine = self.engine()?;
         let spool = &self.trial.begin.spool;
         let owner = Owner::of(spool.parent().unwrap_or(spool));
-        let options = match engine.runtime.is_detached() {
+        let options = if engine.runtime.is_detached() {
             // With the name and the label of the trial's container, this one is also removed after a kill.
-            true => vec![
+            vec![
                 format!("--name={}", owner.name(spool)),
                 format!("--label={}", owner.label()),
-            ],
-            false => Vec::from_iter((user == 0).then(|| "--userns".to_owned())),
+            ]
+        } else {
+            Vec::from_iter((user == 0).then(|| "--userns".to_owned()))
         };
         let mut paths = self.named_paths();
         paths.retain(|path| engine.source_of(path).is_some());
