@@ -20,8 +20,10 @@ pub async fn diff(global: &Global, args: &DiffDatasets) -> Outcome {
         return super::tree::diff(&link, args, [&before, &after]).await;
     }
     show(
-        (&args.before, &before),
-        (&args.after, &after),
+        &args.before,
+        &before,
+        &args.after,
+        &after,
         args.html.as_deref(),
     )
 }
@@ -31,8 +33,10 @@ pub async fn diff(global: &Global, args: &DiffDatasets) -> Outcome {
 /// # Errors
 /// The report cannot be written.
 pub fn show(
-    (from, before): (&str, &DatasetManifest),
-    (to, after): (&str, &DatasetManifest),
+    from: &str,
+    before: &DatasetManifest,
+    to: &str,
+    after: &DatasetManifest,
     html: Option<&std::path::Path>,
 ) -> Outcome {
     let columns = compare(before, after);

@@ -137,7 +137,7 @@ pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
             let first = document.versions.first().cloned().unwrap_or_default();
             let before = format!("{name}@{}", against.as_ref().unwrap_or(&first));
             let old = manifest_of(&link, &before).await?;
-            diff::show((&before, &old), (name, &after), html.as_deref())
+            diff::show(&before, &old, name, &after, html.as_deref())
         }
     }
 }

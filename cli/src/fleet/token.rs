@@ -57,7 +57,7 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
             let now = now();
             let expires = expires.map(|after| WallMs(now.0 + after.as_secs() * 1_000));
             let token =
-                create_limited_token(&data, name, (role, limits, account.clone()), now, expires)
+                create_limited_token(&data, name, role, limits, account.clone(), now, expires)
                     .map_err(token_failure)?;
             let document = json!({ "name": name, "role": role, "token": token.text(), "expires": expires.map(time_text) });
             print_result(&document, || token.text())?;

@@ -78,7 +78,8 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
     let mut predictor = trained.predictor(&columns)?;
     let (file, _folder) = super::with_features(global, &trained, &args.file, &mut columns).await?;
     let mut evaluation = measure(
-        (&trained, &mut predictor),
+        &trained,
+        &mut predictor,
         &columns,
         &file,
         overlap,
@@ -115,9 +116,17 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
 pub fn evaluate_written_rows(trained: &TrainedModel, file: &Path) -> Result<Evaluation, Error> {
     let mut columns = trained.labelled_columns()?;
     read_as_written(&mut columns);
-    let model = (trained, &mut trained.predictor(&columns)?);
+    let mut predictor = trained.predictor(&columns)?;
     let rows = Some(PredictedRows::default());
-    measure(model, &columns, file, Overlap::default(), false, rows)
+    measure(
+        trained,
+        &mut predictor,
+        &columns,
+        file,
+        Overlap::default(),
+        false,
+        rows,
+    )
 }
 
 fn describe(evaluation: &Evaluation) -> String {
@@ -166,7 +175,8 @@ fn describe(evaluation: &Evaluation) -> String {
 }
 
 fn measure(
-    (trained, predictor): (&TrainedModel, &mut Predictor),
+    trained: &TrainedModel,
+    predictor: &mut Predictor,
     columns: &ModelColumns,
     file: &Path,
     mut overlap: Overlap,

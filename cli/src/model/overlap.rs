@@ -85,7 +85,7 @@ async fn training_rows(client: &Client, trained: &TrainedModel) -> Option<(Copie
             Some(valid) => Some(documents::manifest(&client.fleet, valid).await.ok()?),
             None => None,
         };
-        let found = copies::fingerprints(client, &spec, (&dataset, valid.as_ref()), folder.path());
+        let found = copies::fingerprints(client, &spec, &dataset, valid.as_ref(), folder.path());
         found.await.ok()?.training
     } else {
         let rows = trained.prepared_rows(client, Parts::TrainingAndValidation, BYTES_MAX);

@@ -188,7 +188,8 @@ fn segments(points: &[(f64, f64)]) -> impl Iterator<Item = (&(f64, f64), &(f64, 
 }
 
 /// Round numbers for the labels of an axis, about `count` of them.
-fn ticks((low, high): (f64, f64), count: usize) -> Vec<f64> {
+fn ticks(range: (f64, f64), count: usize) -> Vec<f64> {
+    let (low, high) = range;
     let rough = (high - low) / count.max(1) as f64;
     let power = 10f64.powf(rough.log10().floor());
     let steps = [1.0, 2.0, 5.0, 10.0].map(|factor| factor * power);

@@ -70,7 +70,7 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
                 return Ok(None);
             };
             file.check_columns(&manifest.columns, Rows::All(manifest.rows))?;
-            file.check_valid_data((&manifest.columns, manifest.rows))?;
+            file.check_valid_data(&manifest.columns, manifest.rows)?;
             admit(global, file, Table::Version(&manifest)).await?;
             notices(findings::label_note(&file.spec, &manifest.columns, &[]).as_slice());
             DatasetSummary {

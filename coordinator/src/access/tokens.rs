@@ -201,13 +201,7 @@ pub fn create_token(
     now: WallMs,
     expires: Option<WallMs>,
 ) -> Result<Token, TokensError> {
-    create_limited_token(
-        data,
-        name,
-        (role, UserLimits::default(), None),
-        now,
-        expires,
-    )
+    create_limited_token(data, name, role, UserLimits::default(), None, now, expires)
 }
 
 /// Like [`create_token`]. The limits only count for the role `submitter`.
@@ -217,7 +211,9 @@ pub fn create_token(
 pub fn create_limited_token(
     data: &Path,
     name: &str,
-    (role, limits, account): (Role, UserLimits, Option<String>),
+    role: Role,
+    limits: UserLimits,
+    account: Option<String>,
     now: WallMs,
     expires: Option<WallMs>,
 ) -> Result<Token, TokensError> {

@@ -133,7 +133,6 @@ async fn take_all(
                 check_limits(context, last.unwrap_or(&stored)).await?;
             }
             for (stored, spec) in plan.specs {
-                let fleet = (&context.app, &context.pools);
                 let limits = spec.limits;
                 if limits.time != stored.limits.time {
                     super::owners::check_time(context, &spec)?;
@@ -142,7 +141,14 @@ async fn take_all(
                     .app
                     .read_local(move |view| view.leader?.why_limits_stay(view.cluster, id, limits));
                 let kept = kept.await?;
-                let admitted = admit(fleet, spec, Stage::Changed(stored), dataset).await?;
+                let admitted = admit(
+                    &context.app,
+                    &context.pools,
+                    spec,
+                    Stage::Changed(stored),
+                    dataset,
+                )
+                .await?;
                 let mut warnings = admitted.map_err(CommandError::Problems)?.notices.warnings;
                 warnings.extend(kept);
                 warnings.retain(|warning| !changed.warnings.contains(warning));

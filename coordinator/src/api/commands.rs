@@ -85,8 +85,14 @@ pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String,
         let problem = Problem::at_path("data.dataset", "the request names no version of it");
         return Err(CommandError::Problems(vec![problem]));
     }
-    let fleet = (&context.app, &context.pools);
-    let admitted = admit(fleet, spec, Stage::Completed, request.dataset).await?;
+    let admitted = admit(
+        &context.app,
+        &context.pools,
+        spec,
+        Stage::Completed,
+        request.dataset,
+    )
+    .await?;
     admitted.map_err(CommandError::Problems)?;
     create_sweep(context, request).await
 }

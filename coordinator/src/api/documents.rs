@@ -138,10 +138,12 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
                 None => context.app.snapshot().await?,
             };
             let wall = context.clock.wall();
-            let reader = (user(), submitter());
+            // The caller is known only in the task of the request, not on the blocking thread.
+            let user = user();
+            let submitter = submitter();
             on_blocking_thread(move || {
                 let revision = cluster.applied().0;
-                create_from_state(&cluster, request, wall, &waiting_reasons, reader)
+                create_from_state(&cluster, request, wall, &waiting_reasons, user, submitter)
                     .map(|json| Document { json, revision })
             })
             .await
@@ -168,7 +170,8 @@ fn create_from_state(
     request: Request,
     wall: WallMs,
     waiting_reasons: &WaitingReasons,
-    (user, submitter): (Option<String>, Option<Submitter>),
+    user: Option<String>,
+    submitter: Option<Submitter>,
 ) -> Result<Bytes, DocumentError> {
     let row = |sweep: &Sweep| {
         let mut row = view::sweep_row(sweep, wall);

@@ -23,7 +23,8 @@ impl Reservations {
         &self,
         id: AttemptId,
         bytes: u64,
-        (free, total): (u64, u64),
+        free: u64,
+        total: u64,
         now: Instant,
     ) -> u64 {
         let mut all = self.valid(now);
@@ -80,7 +81,8 @@ mod tests {
             all.reserve(
                 id(number),
                 300,
-                (500, 1_000),
+                500,
+                1_000,
                 start + Duration::from_secs(seconds),
             )
         };

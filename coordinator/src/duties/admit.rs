@@ -14,7 +14,8 @@ use crate::duties::pools::PoolsHandle;
 ///
 /// - `dataset`: the version of its training rows. If there is no such version, the command is refused when it is applied.
 pub(crate) async fn admit(
-    (app, pools): (&App, &PoolsHandle),
+    app: &App,
+    pools: &PoolsHandle,
     spec: Spec,
     stage: Stage,
     dataset: Option<Digest>,

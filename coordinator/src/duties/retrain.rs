@@ -240,9 +240,8 @@ impl Retrainer {
             && let Ok(spec) = Spec::from_canonical(spec)
             && let Some(Ok(applied)) = applied.as_deref().map(Spec::from_canonical)
         {
-            let fleet = (&self.app, &self.pools);
             let stage = Stage::Changed(Arc::new(applied));
-            if let Err(problems) = admit(fleet, spec, stage, *dataset).await? {
+            if let Err(problems) = admit(&self.app, &self.pools, spec, stage, *dataset).await? {
                 return Ok(Err(describe(&problems)));
             }
         }

@@ -201,7 +201,7 @@ async fn checkpoints_with_missing_blobs_are_not_published() {
         id: order.id,
         checkpoint: Box::new(checkpoint),
     };
-    let later = WorkerEvent::evaluation(order.id, (2, 2), 0.5, Default::default(), None);
+    let later = WorkerEvent::evaluation(order.id, 2, 2, 0.5, Default::default(), None);
     worker
         .sender
         .send(FromWorker::Events(vec![(1, event.clone()), (2, later)]))

@@ -158,7 +158,7 @@ impl Schema {
                         values::to_texts(raw, plan, &mut invalid_rows)
                     }
                     ColumnKind::Image if plan.is_encoded() => {
-                        encoded::to_images(raw, plan, (&chunk, self.images), &mut invalid_rows)
+                        encoded::to_images(raw, plan, &chunk, self.images, &mut invalid_rows)
                     }
                     ColumnKind::Image => image::pixels(raw, plan),
                 };

@@ -29,7 +29,7 @@ pub struct Tokenizer {
 impl Tokenizer {
     /// The file of a tokenizer that puts a prompt before each text, or converts both to lower case: a list of these two settings and the
     /// `tokenizer.json`. So whatever has the tokenizer has them too. `None` if the published file is enough.
-    pub fn with_preprocessing(json: &[u8], (prompt, lower_case): (&str, bool)) -> Option<Vec<u8>> {
+    pub fn with_preprocessing(json: &[u8], prompt: &str, lower_case: bool) -> Option<Vec<u8>> {
         let start = format!("[{},{lower_case},", serde_json::Value::from(prompt));
         (lower_case || !prompt.is_empty()).then(|| [start.as_bytes(), json, b"]"].concat())
     }

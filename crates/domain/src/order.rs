@@ -290,7 +290,8 @@ impl WorkerEvent {
     /// The event for an evaluation. `metrics`: those that requirements or objectives use.
     pub fn evaluation(
         id: AttemptId,
-        (step, epoch): (u64, u64),
+        step: u64,
+        epoch: u64,
         value: f64,
         metrics: BTreeMap<String, f64>,
         replaces: Option<RangeInclusive<u64>>,

@@ -408,7 +408,8 @@ pub fn check_fit(
 /// Adds up to `wanted` members of attempts to the load of a worker, and returns the number of members that fit.
 pub fn take_free(
     spec: &Spec,
-    (worker, abilities): (&WorkerInfo, Abilities),
+    worker: &WorkerInfo,
+    abilities: Abilities,
     load: &mut Load,
     wanted: usize,
 ) -> usize {

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(forecast: &Forecast, (loss, gain): (f64, f64), expected: f64, tolerance: f64) {
+    fn check(forecast: &Forecast, loss: f64, gain: f64, expected: f64, tolerance: f64) {
         let found = forecast.loss(0, Progress { loss, gain });
         assert!((found - expected).abs() <= tolerance, "{found}");
     }
@@ -205,8 +205,8 @@ mod tests {
     #[test]
     fn a_trial_that_still_improves_is_expected_to_overtake_one_that_does_not() {
         let forecast = fitted(trials(|loss, gain| loss - 2.0 * gain));
-        check(&forecast, (10.0, 0.0), 10.0, 0.05);
-        check(&forecast, (14.0, 4.0), 6.0, 0.05);
+        check(&forecast, 10.0, 0.0, 10.0, 0.05);
+        check(&forecast, 14.0, 4.0, 6.0, 0.05);
         assert!(forecast.measured_error(0) < 0.05);
         assert!(forecast.deviation(0) > forecast.measured_error(0));
     }
@@ -214,8 +214,8 @@ mod tests {
     #[test]
     fn early_results_that_say_nothing_give_equal_forecasts_with_large_errors() {
         let forecast = fitted(trials(|loss, gain| 4.0 * ((loss + gain) % 2.0)));
-        check(&forecast, (10.0, 0.0), 2.0, 0.1);
-        check(&forecast, (15.0, 5.0), 2.0, 0.1);
+        check(&forecast, 10.0, 0.0, 2.0, 0.1);
+        check(&forecast, 15.0, 5.0, 2.0, 0.1);
         assert!((forecast.measured_error(0) - 2.0).abs() < 0.05);
     }
 
@@ -231,8 +231,8 @@ mod tests {
     #[test]
     fn a_diverging_trial_neither_looks_good_nor_spoils_the_forecasts_of_others() {
         let forecast = fitted(trials(|loss, gain| loss - gain).chain([[1e12, 1e9, 1e6]]));
-        check(&forecast, (1e9, 1e12), 1e9, 100.0);
-        check(&forecast, (12.0, 3.0), 9.0, 1.0);
+        check(&forecast, 1e9, 1e12, 1e9, 100.0);
+        check(&forecast, 12.0, 3.0, 9.0, 1.0);
     }
 
     #[test]

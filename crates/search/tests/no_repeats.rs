@@ -51,7 +51,8 @@ fn check(
     kind: SamplerKind,
     ranges: &[Range],
     seed: u64,
-    (random, suggested): (u32, u32),
+    random: u32,
+    suggested: u32,
     value: impl Fn(&Assignment) -> f64,
 ) {
     let space = space(ranges);
@@ -95,7 +96,7 @@ fn optimum_at_the_end_of_a_real_range_with_integers() {
     ];
     for kind in MODELS {
         for seed in 1..4 {
-            check(kind, &ranges, seed, (0, 70), |point| {
+            check(kind, &ranges, seed, 0, 70, |point| {
                 let [a, n, m] = ["a", "b", "c"].map(|name| number(point, name));
                 (1.0 - a) + (n - 20.0) * (n - 20.0) / 1e3 + (m - 77.0) * (m - 77.0) / 3e3
             });
@@ -113,7 +114,7 @@ fn integers_with_log_and_ordered_texts() {
     let ranges = [real(-3.0, 7.0, false), integers(1, 1000, true), words];
     for kind in MODELS {
         for seed in 1..3 {
-            check(kind, &ranges, seed, (0, 60), |point| {
+            check(kind, &ranges, seed, 0, 60, |point| {
                 let [a, n, w] = ["a", "b", "c"].map(|name| number(point, name));
                 a + (n - 300.0) * (n - 300.0) / 1e5 + (w - 31.0) * (w - 31.0) / 1e2
             });
@@ -128,8 +129,8 @@ fn only_reals() {
     let two = [real(-3.0, 7.1, false), real(1e-4, 0.3, true)];
     for kind in MODELS {
         for seed in 1..4 {
-            check(kind, &one, seed, (0, 50), |_| 0.0);
-            check(kind, &two, seed, (0, 50), |point| {
+            check(kind, &one, seed, 0, 50, |_| 0.0);
+            check(kind, &two, seed, 0, 50, |point| {
                 number(point, "a") - 2.0 * number(point, "b")
             });
         }
@@ -141,10 +142,10 @@ fn only_reals() {
 fn a_long_history() {
     let ranges = [real(0.0, 1.0, false), real(0.0, 1.0, false)];
     for seed in 1..4 {
-        check(SamplerKind::Gp, &ranges, seed, (400, 40), |_| 0.0);
+        check(SamplerKind::Gp, &ranges, seed, 400, 40, |_| 0.0);
     }
     for (kind, seed) in [(SamplerKind::Gp, 1), (SamplerKind::Auto, 2)] {
-        check(kind, &ranges, seed, (180, 60), |point| {
+        check(kind, &ranges, seed, 180, 60, |point| {
             number(point, "a") + 2.0 * number(point, "b")
         });
     }
@@ -158,7 +159,7 @@ fn all_values_the_same() {
         integers(0, 1, false),
     ];
     for kind in MODELS {
-        check(kind, &mixed, 7, (0, 60), |_| 0.0);
+        check(kind, &mixed, 7, 0, 60, |_| 0.0);
     }
 }
 
@@ -167,7 +168,7 @@ fn all_values_the_same() {
 fn cmaes_with_an_optimum_in_a_corner() {
     let ranges = [real(-1.0, 2.0, false), integers(1, 40, false)];
     for seed in 1..4 {
-        check(SamplerKind::Cmaes, &ranges, seed, (0, 200), |point| {
+        check(SamplerKind::Cmaes, &ranges, seed, 0, 200, |point| {
             -number(point, "a") + (number(point, "b") - 20.0).abs()
         });
     }

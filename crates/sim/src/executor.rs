@@ -128,13 +128,8 @@ impl RunningAttempt {
         let value = objective(self.x, self.epoch);
         let mut metrics: BTreeMap<String, f64> = [("valid.loss".to_owned(), value)].into();
         metrics.retain(|name, _| self.reported_metrics.contains(name));
-        let step_and_epoch = (self.epoch, self.epoch);
         let mut events = vec![WorkerEvent::evaluation(
-            id,
-            step_and_epoch,
-            value,
-            metrics,
-            None,
+            id, self.epoch, self.epoch, value, metrics, None,
         )];
         let every = self.checkpoint_every;
         let is_due = matches!(every, Period::Epochs(n) if self.epoch.is_multiple_of(u64::from(n)));

@@ -191,11 +191,11 @@ impl Lab<'_> {
         });
         let done_s = order.from.as_ref().map_or(0, |from| from.epoch) * job.save_every_s;
         let restart_s = if id.attempt.0 > 1 { job.restart_s } else { 0 };
-        self.work(id, job, (done_s, target_s), restart_s);
+        self.work(id, job, done_s, target_s, restart_s);
     }
 
     /// Schedules the next save or the end of an attempt.
-    fn work(&mut self, id: AttemptId, job: &LabJob, (done_s, target_s): (u64, u64), pause_s: u64) {
+    fn work(&mut self, id: AttemptId, job: &LabJob, done_s: u64, target_s: u64, pause_s: u64) {
         let next_s = match job.save_every_s {
             0 => target_s,
             every_s => target_s.min(done_s + every_s),
@@ -218,7 +218,7 @@ impl Lab<'_> {
         if work_s >= target_s {
             self.end(id, events, &AttemptEnd::Reached);
         } else {
-            self.work(id, job, (work_s, target_s), 0);
+            self.work(id, job, work_s, target_s, 0);
             self.report(WorkerId(self.runs[run].places[0].0), events);
         }
     }

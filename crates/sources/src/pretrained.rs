@@ -146,11 +146,11 @@ async fn read(
                 format!("{TOKENIZER} has {tokens} tokens, but the network only {vocabulary}");
             return Err(damaged(&problem, &path));
         }
-        let (path, content) =
-            match Tokenizer::with_preprocessing(&json, architecture.text_preprocessing()) {
-                Some(content) => (None, content),
-                None => (Some(path), json),
-            };
+        let (prompt, lower_case) = architecture.text_preprocessing();
+        let (path, content) = match Tokenizer::with_preprocessing(&json, prompt, lower_case) {
+            Some(content) => (None, content),
+            None => (Some(path), json),
+        };
         tokenizer = Some(blob_of(&content));
         files.push(NetworkFile { path, content });
     }

@@ -68,7 +68,8 @@ impl StoreError {
     pub(crate) fn check_format(
         path: &Path,
         head: &[u8],
-        (magic, known): (&[u8; 4], u16),
+        magic: &[u8; 4],
+        known: u16,
         kind: &str,
     ) -> Result<(), StoreError> {
         if &head[..4] != magic {

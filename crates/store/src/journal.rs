@@ -156,7 +156,7 @@ fn parse(path: &Path, number: u64, bytes: &[u8]) -> Result<(Vec<ReportBatch>, u6
     if bytes.len() < HEADER_BYTES as usize {
         return Ok((vec![], 0));
     }
-    StoreError::check_format(path, bytes, (MAGIC, FORMAT), "journal")?;
+    StoreError::check_format(path, bytes, MAGIC, FORMAT, "journal")?;
     if bytes[8..16] != number.to_le_bytes() {
         return Err(StoreError::damaged(
             path,

@@ -165,7 +165,7 @@ impl SegmentReader {
         }
         let mut header = [0; HEADER_BYTES as usize];
         file.read_exact_at(&mut header, 0).map_err(io)?;
-        StoreError::check_format(path, &header, (MAGIC, FORMAT), "segment")?;
+        StoreError::check_format(path, &header, MAGIC, FORMAT, "segment")?;
         let mut footer = [0; FOOTER_BYTES as usize];
         file.read_exact_at(&mut footer, length - FOOTER_BYTES)
             .map_err(io)?;

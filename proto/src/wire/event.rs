@@ -123,7 +123,7 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
                 let id = attempt_id("observed.attempt", m.attempt)?;
                 let metrics = super::check_metrics("observed.metrics", m.metrics)?;
                 let replaces = m.replaces.map(|steps| steps.first..=steps.last);
-                WorkerEvent::evaluation(id, (m.step, m.epoch), m.value, metrics, replaces)
+                WorkerEvent::evaluation(id, m.step, m.epoch, m.value, metrics, replaces)
             }
             Event::Checkpointed(m) => {
                 let id = attempt_id("checkpointed.attempt", m.attempt)?;

@@ -325,8 +325,8 @@ impl Agent {
     }
 
     fn handle_slot_events(&mut self, (slot, events): SlotEvents) {
-        for event in events {
-            let inputs = self.supervisors.handle_event(slot, event);
+        for (id, event) in events {
+            let inputs = self.supervisors.handle_event(slot, id, event);
             self.step_all(inputs);
         }
     }

@@ -132,7 +132,8 @@ impl Proxy {
     pub fn add_trial(
         &self,
         trial: &str,
-        (worker, id): (WorkerId, AttemptId),
+        worker: WorkerId,
+        id: AttemptId,
         from: Option<&Checkpoint>,
         metrics_file: PathBuf,
         is_job: bool,

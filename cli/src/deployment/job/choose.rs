@@ -69,7 +69,7 @@ pub(super) async fn choose(
     }
     let split = match spec.data.as_ref().filter(|_| !is_program) {
         Some(data) => {
-            let of_served = with_features_of(client, served, (name, &newest), data).await?;
+            let of_served = with_features_of(client, served, name, &newest, data).await?;
             let of_served = of_served.as_ref().unwrap_or(&all);
             refuse_hidden_features(client, served, &newest, of_served).await?;
             held_out::split(client, name, [&all, of_served], data, served).await?
@@ -116,7 +116,8 @@ pub(super) async fn choose(
 async fn with_features_of(
     client: &Client,
     served: &TrainedModel,
-    (name, newest): (&str, &DatasetManifest),
+    name: &str,
+    newest: &DatasetManifest,
     new: &DataSpec,
 ) -> Result<Option<DatasetManifest>, Error> {
     let is_other = |own: &DataSpec| {

@@ -116,7 +116,8 @@ impl Canvas for Svg {
         }
     }
 
-    fn text(&mut self, (x, y): (f64, f64), anchor: Anchor, text: &str, colour: Colour) {
+    fn text(&mut self, at: (f64, f64), anchor: Anchor, text: &str, colour: Colour) {
+        let (x, y) = at;
         let anchor = match anchor {
             Anchor::Start => "start",
             Anchor::Middle => "middle",
@@ -187,7 +188,8 @@ impl Canvas for Pixels {
     }
 
     /// Draws letters of eight by eight dots.
-    fn text(&mut self, (x, y): (f64, f64), anchor: Anchor, text: &str, colour: Colour) {
+    fn text(&mut self, at: (f64, f64), anchor: Anchor, text: &str, colour: Colour) {
+        let (x, y) = at;
         let size = SCALE as i64;
         let length = 8 * size * text.chars().count() as i64;
         let shift = match anchor {

@@ -81,11 +81,13 @@ async fn terms(
         .parent()
         .filter(|_| blobs.store.is_none())
         .and_then(bonfire_store::disk_bytes);
-    let disk = disk.unwrap_or((u64::MAX, u64::MAX));
+    let (free, total) = disk.unwrap_or((u64::MAX, u64::MAX));
     let terms = Terms {
         standing,
         bytes_max: limits.output_bytes_max,
-        room_bytes: blobs.reservations.reserve(id, bytes, disk, Instant::now()),
+        room_bytes: blobs
+            .reservations
+            .reserve(id, bytes, free, total, Instant::now()),
         blob_bytes_max: limits.blob_bytes_max,
         keep_seconds: limits.output_keep_seconds,
     };

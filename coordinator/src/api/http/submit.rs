@@ -233,8 +233,7 @@ async fn admit_received(
         // Without its networks or joined features, further problems of a model would not be real.
         Ok(_) if !problems.is_empty() => {}
         Ok(dataset) => {
-            let fleet = (&context.app, &context.pools);
-            match admit(fleet, spec, Stage::Written, dataset).await? {
+            match admit(&context.app, &context.pools, spec, Stage::Written, dataset).await? {
                 Ok(admitted) => match lack_of_workers(context, &admitted.spec).await? {
                     None => return Ok((admitted, dataset)),
                     Some(problem) => problems.push(problem),

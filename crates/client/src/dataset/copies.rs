@@ -110,7 +110,8 @@ impl Copies {
 pub async fn fingerprints(
     client: &Client,
     spec: &Spec,
-    (dataset, valid): (&DatasetManifest, Option<&DatasetManifest>),
+    dataset: &DatasetManifest,
+    valid: Option<&DatasetManifest>,
     folder: &Path,
 ) -> Result<Fingerprints, Error> {
     let Some(preparation) = Preparation::of(spec, dataset.version) else {

@@ -42,7 +42,7 @@ pub async fn of_dataset(
         return Ok(Vec::new());
     }
     let (folder, _lock) = client.scratch()?;
-    let copies = copies_note(client, &completed, (dataset, valid), folder.path()).await;
+    let copies = copies_note(client, &completed, dataset, valid, folder.path()).await;
     let mut notes: Vec<String> = copies.into_iter().collect();
     let Some((data, label)) = labelled(&completed) else {
         return Ok(notes);
@@ -74,7 +74,8 @@ fn part_of(dataset: &DatasetManifest, bytes: u64) -> DatasetManifest {
 async fn copies_note(
     client: &Client,
     spec: &Spec,
-    (dataset, valid): (&DatasetManifest, Option<&DatasetManifest>),
+    dataset: &DatasetManifest,
+    valid: Option<&DatasetManifest>,
     folder: &Path,
 ) -> Option<String> {
     let equality = Equality::of(spec, dataset);
@@ -88,7 +89,7 @@ async fn copies_note(
     };
     let part = part_of(dataset, bytes);
     let valid_part = valid.map(|valid| part_of(valid, bytes));
-    let found = copies::fingerprints(client, spec, (&part, valid_part.as_ref()), folder);
+    let found = copies::fingerprints(client, spec, &part, valid_part.as_ref(), folder);
     let found = found.await.ok()?;
     let mut copies = Copies::new(found.training, equality);
     copies.add(found.validation);

@@ -46,7 +46,7 @@ pub async fn for_apply(
             && let Some(times) = followed_by(client, &name).await?.or(retrains.then(Vec::new))
             // That is refused later.
             && not_from_files(client, &name).await?.is_none()
-            && let Some(reason) = why_maybe_older(client, path, &options, (&newest, &times)).await?
+            && let Some(reason) = why_maybe_older(client, path, &options, &newest, &times).await?
         {
             let path = path.display();
             client.reporter.alert(&format!(
@@ -65,7 +65,8 @@ async fn why_maybe_older(
     client: &Client,
     path: &Path,
     options: &ImportOptions,
-    (newest, times): (&DatasetDocument, &[String]),
+    newest: &DatasetDocument,
+    times: &[String],
 ) -> Result<Option<String>, Error> {
     let name = &newest.name;
     let source = &newest.source;

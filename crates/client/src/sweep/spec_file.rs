@@ -118,7 +118,7 @@ impl SpecFile {
         let peeked = bonfire_data::peek(source, &self.import_options());
         let peeked = peeked.map_err(|e| self.data_failure(DATASET, e))?;
         self.check_columns(&peeked.columns, rows_of(&peeked))?;
-        self.check_valid_data((&peeked.columns, peeked.rows))?;
+        self.check_valid_data(&peeked.columns, peeked.rows)?;
         Ok(Some(peeked))
     }
 
@@ -204,11 +204,13 @@ impl SpecFile {
     /// Reads the first rows of the validation files, if there are any, and compares them with the columns of the dataset. Returns the
     /// import options.
     ///
-    /// - `dataset`: its columns, and the number of its rows.
-    ///
     /// # Errors
     /// As [`SpecFile::check_data`].
-    pub fn check_valid_data(&self, dataset: (&[Column], u64)) -> Result<ImportOptions, Error> {
+    pub fn check_valid_data(
+        &self,
+        columns: &[Column],
+        dataset_rows: u64,
+    ) -> Result<ImportOptions, Error> {
         let mut options = self.import_options();
         let SpecRows::Files(source) = &self.valid else {
             return Ok(options);
@@ -219,7 +221,7 @@ impl SpecFile {
         };
         let mut peeked = peek(&options)?;
         // Text columns that only have numbers or empty cells here are still read as texts.
-        let other_texts = dataset.0.iter().filter(|column| {
+        let other_texts = columns.iter().filter(|column| {
             let is_text = matches!(column.kind, ColumnKind::Categorical | ColumnKind::Text);
             let mut found = peeked.columns.iter().filter(|c| c.name == column.name);
             is_text && found.next().is_some_and(|found| found.kind != column.kind)
@@ -229,19 +231,18 @@ impl SpecFile {
             options.types.extend(types);
             peeked = peek(&options)?;
         }
-        self.check_valid_columns(dataset, &peeked.columns, rows_of(&peeked))?;
+        self.check_valid_columns(columns, dataset_rows, &peeked.columns, rows_of(&peeked))?;
         Ok(options)
     }
 
     /// Checks the columns of the validation rows against those of the dataset.
     ///
-    /// - `dataset`: its columns, and the number of its rows.
-    ///
     /// # Errors
     /// All problems, at the position of `data.valid`.
     pub fn check_valid_columns(
         &self,
-        (columns, dataset_rows): (&[Column], u64),
+        columns: &[Column],
+        dataset_rows: u64,
         valid: &[Column],
         rows: Rows,
     ) -> Result<(), Error> {

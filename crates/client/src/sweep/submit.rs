@@ -337,13 +337,18 @@ async fn prepare_valid(
     file: &SpecFile,
     dataset: (&str, &DatasetManifest),
 ) -> Result<Option<(String, DatasetManifest)>, Error> {
-    let training = (&dataset.1.columns[..], dataset.1.rows);
-    let check =
-        |m: &DatasetManifest| file.check_valid_columns(training, &m.columns, Rows::All(m.rows));
+    let check = |m: &DatasetManifest| {
+        file.check_valid_columns(
+            &dataset.1.columns[..],
+            dataset.1.rows,
+            &m.columns,
+            Rows::All(m.rows),
+        )
+    };
     let (name, valid) = match &file.valid {
         SpecRows::None => return Ok(None),
         SpecRows::Files(source) => {
-            let mut options = file.check_valid_data(training)?;
+            let mut options = file.check_valid_data(&dataset.1.columns, dataset.1.rows)?;
             options.read_as_in(dataset.1);
             let name = usable_name(client, valid_name(source, dataset.0)).await?;
             let import = Import {

@@ -92,7 +92,8 @@ enum Cell<'a> {
 pub(super) fn to_images(
     raw: &RawColumn,
     plan: &ColumnPlan,
-    (chunk, images): (&RawChunk, Images),
+    chunk: &RawChunk,
+    images: Images,
     invalid_rows: &mut InvalidRows,
 ) -> RowResult<ArrayRef> {
     let arrays;
@@ -129,7 +130,7 @@ pub(super) fn to_images(
     let read: Vec<_> = cells
         .par_iter()
         .map(|cell| {
-            let read = |cell| read(cell, (&chunk.file, images), is_checked);
+            let read = |cell| read(cell, &chunk.file, images, is_checked);
             cell.as_ref().map(read).transpose()
         })
         .collect();
@@ -151,7 +152,8 @@ fn json_cell(value: &Value) -> Option<Cell<'_>> {
 /// - `source`: the table, or the folder with the images.
 fn read<'a>(
     cell: &'a Cell<'a>,
-    (source, images): (&Path, Images),
+    source: &Path,
+    images: Images,
     is_checked: bool,
 ) -> Result<Cow<'a, [u8]>, String> {
     let check = |bytes: Cow<'a, [u8]>| {

@@ -85,7 +85,9 @@ impl Packer<'_> {
         for (step, content) in steps.into_iter().zip(contents?) {
             match (step, content) {
                 (Step::Keep(entry), _) => self.push(entry)?,
-                (Step::Read(_, earlier), Some(content)) => self.add_small(content, earlier)?,
+                (Step::Read(_, earlier), Some((entry, bytes))) => {
+                    self.add_small(entry, bytes, earlier)?
+                }
                 (Step::Read(file, earlier), None) => self.add_alone(file, earlier)?,
             }
         }
@@ -118,8 +120,8 @@ impl Packer<'_> {
     fn add_alone(&mut self, mut file: Listed, earlier: Vec<Entry>) -> Result<(), DataError> {
         for _ in 0..READS_MAX {
             if file.bytes <= self.limits.small_bytes {
-                if let Some(content) = read_small(self.source, &file)? {
-                    return self.add_small(content, earlier);
+                if let Some((entry, bytes)) = read_small(self.source, &file)? {
+                    return self.add_small(entry, bytes, earlier);
                 }
             } else if let Some(entry) = self.read_large(&file)? {
                 self.count_read(file.bytes);
@@ -145,7 +147,8 @@ impl Packer<'_> {
 
     fn add_small(
         &mut self,
-        (mut entry, bytes): (Entry, Vec<u8>),
+        mut entry: Entry,
+        bytes: Vec<u8>,
         earlier: Vec<Entry>,
     ) -> Result<(), DataError> {
         if let Some(same) = earlier.into_iter().find(|old| old.digest == entry.digest) {

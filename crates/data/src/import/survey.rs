@@ -39,14 +39,15 @@ pub fn survey(
     };
     let bytes = (first.bytes / first.rows_expected.max(1)).saturating_mul(rows);
     let bytes = bytes.clamp(BYTES.0, BYTES.1);
-    survey_within(source, options, first, (rows as usize, bytes))
+    survey_within(source, options, first, rows as usize, bytes)
 }
 
 fn survey_within(
     source: &Path,
     options: &ImportOptions,
     mut first: Peek,
-    (rows_max, bytes): (usize, u64),
+    rows_max: usize,
+    bytes: u64,
 ) -> Result<(Peek, Rows), DataError> {
     let first_rows = first.rows;
     if first.is_all {
@@ -202,7 +203,7 @@ mod tests {
         }
         let options = ImportOptions::default();
         let first = peek(folder.path(), &options).unwrap();
-        let (found, rows) = survey_within(folder.path(), &options, first, (500, bytes)).unwrap();
+        let (found, rows) = survey_within(folder.path(), &options, first, 500, bytes).unwrap();
         assert!(matches!(rows, Rows::Sample { rows: 500, .. }), "{rows:?}");
         let mean = found.columns[0].mean.unwrap() / ALL as f64 - 1.0;
         assert_eq!((mean - 0.5).abs() < 0.03, is_whole, "{mean}");

@@ -129,7 +129,8 @@ impl<'a> Division<'a> {
     pub fn run(
         &self,
         part: Part<'_>,
-        (blob, blobs): (BlobPath<'_>, &dyn BlobReader),
+        blob: BlobPath<'_>,
+        blobs: &dyn BlobReader,
         out: impl Into<Output>,
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<String, DataError> {
@@ -143,7 +144,7 @@ impl<'a> Division<'a> {
                 let files = images.files(&split);
                 let mut parts = files.chunks(files_per_part(files.len()));
                 let files = parts.nth(part.number).ok_or_else(invalid)?;
-                images.write((decoded, &split), files, blobs, &mut out, progress)?
+                images.write(decoded, &split, files, blobs, &mut out, progress)?
             }
         };
         out.keep()?;

@@ -35,7 +35,8 @@ impl Job<'_> {
         &self,
         source: usize,
         values: &Values<'_>,
-        (first, row): (u64, usize),
+        first: u64,
+        row: usize,
     ) -> Result<Option<Vec<f32>>, String> {
         if is_empty(values, row) {
             return Ok(None);
@@ -93,7 +94,7 @@ impl FeatureSums {
         let variance = self.squares / rows - centre.iter().map(|x| x * x).sum::<f64>();
         let variance = variance / centre.len() as f64;
         let empty = self.empty as f64 / (self.empty + self.filled) as f64;
-        let embedded = Embedded::new(input, (centre, variance), empty, preparation.for_trees);
+        let embedded = Embedded::new(input, centre, variance, empty, preparation.for_trees);
         Ok(Encoding::Embedded(embedded))
     }
 }

@@ -218,7 +218,8 @@ impl<'a> Images<'a> {
 
     pub fn write(
         &self,
-        (decoded, numbered): (&[String], &PreparedManifest),
+        decoded: &[String],
+        numbered: &PreparedManifest,
         files: &[Stretch],
         blobs: &dyn BlobReader,
         out: &mut OutputDir,

@@ -242,7 +242,7 @@ pub(super) fn count(
         Some(column) if selection.split.is_some() => {
             let mut parts = groups::parts(by_group, split, job.preparation.fold, column)?;
             if split.stratify {
-                strata::stratify(job, (scanned, &label), &mut parts, progress)?;
+                strata::stratify(job, scanned, &label, &mut parts, progress)?;
             }
             Splitter::Groups(parts.into())
         }
@@ -301,7 +301,7 @@ impl Statistics {
                     let error = |e| selection.error(job, *position, row_index, e);
                     added.map_err(error)?;
                     if let Some(source) = selection.embedded[*position].filter(|_| is_train) {
-                        let features = job.features_of(source, &values[*position], (first, row));
+                        let features = job.features_of(source, &values[*position], first, row);
                         self.fit
                             .add_features(index, features.map_err(error)?.as_deref());
                     }

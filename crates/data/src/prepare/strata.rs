@@ -22,7 +22,8 @@ type Classes = BTreeMap<usize, u64>;
 /// A file cannot be read, or `progress` cancels.
 pub(super) fn stratify(
     job: &Job<'_>,
-    (selection, label): (&Selection, &Label),
+    selection: &Selection,
+    label: &Label,
     parts: &mut ValueMap<RowPart>,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<(), DataError> {

@@ -114,7 +114,7 @@ impl<'a> Writer<'a> {
                 let is_used = |row: usize| parts[row] != RowPart::Unused;
                 if let Some(source) = selection.embedded[*position] {
                     for row in (0..count).filter(|row| is_used(*row)) {
-                        let features = job.features_of(source, &values[*position], (first, row));
+                        let features = job.features_of(source, &values[*position], first, row);
                         let features = features
                             .map_err(|e| selection.error(job, *position, first + row as u64, e))?;
                         self.encoder.write_features(

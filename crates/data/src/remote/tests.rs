@@ -127,9 +127,10 @@ fn requests(rows: u64) -> impl Iterator<Item = BatchRequest> + Clone + Send + 's
 
 fn part(
     (store, manifest): &(Arc<Store>, PreparedManifest),
-    (memory_bytes, disk_bytes): (u64, u64),
+    limits: (u64, u64),
     folder: &str,
 ) -> Arc<RemotePart> {
+    let (memory_bytes, disk_bytes) = limits;
     let limits = PieceLimits {
         memory_bytes,
         disk_bytes,

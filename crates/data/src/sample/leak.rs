@@ -146,14 +146,16 @@ impl Sum {
         }
     }
 
-    fn add(&mut self, (index, value): (usize, f64), sign: f64) {
+    fn add(&mut self, label: (usize, f64), sign: f64) {
+        let (index, value) = label;
         let before = self.entries[index];
         self.entries[index] += sign * value;
         self.square += self.entries[index].powi(2) - before.powi(2);
     }
 
     /// The squared distance of a label from the mean of the `count` rows in the sum.
-    fn error(&self, (index, value): (usize, f64), count: f64) -> f64 {
+    fn error(&self, label: (usize, f64), count: f64) -> f64 {
+        let (index, value) = label;
         value * value - 2.0 * value * self.entries[index] / count + self.square / (count * count)
     }
 }

@@ -165,7 +165,7 @@ impl Cluster {
                     trial.value = Some(value);
                     best_candidate = Some(value);
                 } else if let Some(unit) = unit {
-                    let recorded = sweep.record_value(index, id, (unit, value), &metrics);
+                    let recorded = sweep.record_value(index, id, unit, value, &metrics);
                     effects.extend(recorded.effects);
                     best_candidate = recorded.best_candidate;
                 } else if let Some((event, value)) = sweep.record_metrics(id.number, &metrics) {
@@ -199,7 +199,7 @@ impl Cluster {
                         what: "intermediate values of a trial",
                     });
                 }
-                self.tell_intermediate(id, (unit, value), &metrics, at)
+                self.tell_intermediate(id, unit, value, &metrics, at)
             }
             // The trial was stopped or waits at a rung, which the client could not know. Later reports are ignored.
             _ if stopped => Ok(vec![answer(false, false, false)]),
@@ -213,7 +213,8 @@ impl Cluster {
     fn tell_intermediate(
         &mut self,
         id: TrialId,
-        (unit, value): (u64, f64),
+        unit: u64,
+        value: f64,
         metrics: &Metrics,
         at: WallMs,
     ) -> Outcome {
@@ -223,7 +224,7 @@ impl Cluster {
             mut effects,
             verdict,
             best_candidate,
-        } = sweep.record_value(index, id, (unit, value), metrics);
+        } = sweep.record_value(index, id, unit, value, metrics);
         let times = sweep.report_times.entry(id.number).or_default();
         Arc::make_mut(times).push((unit, at));
         // A trial that a user resumed at a rung continues to the end.
@@ -321,7 +322,8 @@ impl Sweep {
         &mut self,
         index: LogIndex,
         id: TrialId,
-        (unit, value): (u64, f64),
+        unit: u64,
+        value: f64,
         metrics: &Metrics,
     ) -> RecordedValue {
         let observation = Observation {

@@ -110,7 +110,8 @@ impl Cluster {
         &mut self,
         id: AttemptId,
         files: Vec<(String, BlobRef)>,
-        (large, notes): (Vec<String>, Vec<String>),
+        large: Vec<String>,
+        notes: Vec<String>,
         at: WallMs,
     ) {
         let large = files.iter().filter(|(name, _)| large.contains(name));

@@ -83,7 +83,7 @@ impl Cluster {
                 large,
                 not_kept,
             } => {
-                self.keep_large_files(id, files, (large, not_kept), at);
+                self.keep_large_files(id, files, large, not_kept, at);
                 vec![]
             }
             WorkerEvent::Checkpointed { id, checkpoint } => {

@@ -117,12 +117,7 @@ fn suitable_pools(demand: &Demand, supplies: &[Supply<'_>]) -> Vec<Suitable> {
 fn take_present(demand: &Demand, machine: &Machine, load: &mut Load, wanted: usize) -> usize {
     let has_time = machine.time.is_none_or(|t| t.is_enough(demand.save_ms));
     if has_time {
-        take_free(
-            &demand.spec,
-            (&machine.info, machine.abilities),
-            load,
-            wanted,
-        )
+        take_free(&demand.spec, &machine.info, machine.abilities, load, wanted)
     } else {
         0
     }
@@ -145,7 +140,8 @@ fn largest_class<'a>(demand: &Demand, present: &[Present<'a>]) -> (Option<&'a st
 }
 
 /// How many of these members can be part of a group.
-fn whole_groups(members: usize, (min, max): (usize, usize)) -> usize {
+fn whole_groups(members: usize, group_size: (usize, usize)) -> usize {
+    let (min, max) = group_size;
     match members % max {
         rest if rest < min => members - rest,
         _ => members,
@@ -158,7 +154,8 @@ impl Coming {
         let room = |load: &Load| {
             take_free(
                 &demand.spec,
-                (&pool.worker, Abilities::ALL),
+                &pool.worker,
+                Abilities::ALL,
                 &mut load.clone(),
                 usize::MAX,
             )
@@ -178,7 +175,8 @@ impl Coming {
             if taken < wanted {
                 taken += take_free(
                     &demand.spec,
-                    (&pool.worker, Abilities::ALL),
+                    &pool.worker,
+                    Abilities::ALL,
                     load,
                     wanted - taken,
                 );
@@ -188,7 +186,8 @@ impl Coming {
             let mut load = Load::new();
             taken += take_free(
                 &demand.spec,
-                (&pool.worker, Abilities::ALL),
+                &pool.worker,
+                Abilities::ALL,
                 &mut load,
                 wanted - taken,
             );

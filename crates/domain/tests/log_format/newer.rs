@@ -26,7 +26,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         at,
     };
     let metrics = BTreeMap::from([("mb".to_owned(), 2.5)]);
-    let replaced = WorkerEvent::evaluation(id, (1_200, 4), 0.97, metrics, Some(901..=u64::MAX));
+    let replaced = WorkerEvent::evaluation(id, 1_200, 4, 0.97, metrics, Some(901..=u64::MAX));
     let files = vec![("model.pt".to_owned(), BlobRef { digest, bytes: 4 })];
     let kept = WorkerEvent::kept(
         id,

@@ -181,7 +181,7 @@ fn step_trial(story: &mut Story, dice: &mut Dice) {
             let epoch = target.min(epoch + 2);
             let value = [dice.value(), f64::NAN][usize::from(dice.below(25) == 0)];
             let metrics = BTreeMap::from([("mb".to_owned(), dice.value())]);
-            let event = WorkerEvent::evaluation(id, (epoch, epoch), value, metrics, None);
+            let event = WorkerEvent::evaluation(id, epoch, epoch, value, metrics, None);
             story.report(1, "an evaluation", event);
             // The upload may be lost, and a checkpoint may have no value.
             match dice.below(8) {

@@ -33,7 +33,7 @@ fn saved(id: AttemptId, step: u64) -> WorkerEvent {
 }
 
 fn observed(id: AttemptId) -> WorkerEvent {
-    WorkerEvent::evaluation(id, (9, 9), 0.5, Default::default(), None)
+    WorkerEvent::evaluation(id, 9, 9, 0.5, Default::default(), None)
 }
 
 fn ended(id: AttemptId) -> WorkerEvent {

@@ -67,7 +67,7 @@ fn crash(story: &mut Story, number: u32) {
 
 fn replace(story: &mut Story, number: u32, step: u64, value: f64, steps: RangeInclusive<u64>) {
     let id = story.current(number);
-    let event = WorkerEvent::evaluation(id, (step, step), value, BTreeMap::new(), Some(steps));
+    let event = WorkerEvent::evaluation(id, step, step, value, BTreeMap::new(), Some(steps));
     story.report(1, "replaces values", event);
 }
 
@@ -157,7 +157,7 @@ fn a_discarded_evaluation_no_longer_meets_a_requirement() {
     let mut story = start(1, "", "require: [metrics.mb < 5]");
     for (mb, replaces) in [(1.0, None), (9.0, Some(0..=u64::MAX))] {
         let metrics = BTreeMap::from([("mb".to_owned(), mb)]);
-        let event = WorkerEvent::evaluation(story.current(0), (1, 1), 0.5, metrics, replaces);
+        let event = WorkerEvent::evaluation(story.current(0), 1, 1, 0.5, metrics, replaces);
         story.report(1, "a value", event);
     }
     check_best(&story, "running", None);

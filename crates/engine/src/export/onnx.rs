@@ -56,7 +56,7 @@ pub fn convert(
         ModelSpec::Mlp { activation, .. } => mlp(&mut builder, x, *activation)?,
         ModelSpec::Cnn {
             activation, kernel, ..
-        } => cnn(&mut builder, &x, (*activation, (*kernel).into()), input)?,
+        } => cnn(&mut builder, &x, *activation, (*kernel).into(), input)?,
         ModelSpec::Transformer { heads, .. } => {
             transformer(&mut builder, &x, (*heads).into(), output)?
         }
@@ -236,7 +236,8 @@ fn mlp(builder: &mut Builder<'_>, mut x: Name, activation: Activation) -> Result
 fn cnn(
     builder: &mut Builder<'_>,
     x: &str,
-    (activation, kernel): (Activation, i64),
+    activation: Activation,
+    kernel: i64,
     input: &InputShape,
 ) -> Result<Name, String> {
     let InputShape::Image(sides) = input else {
@@ -309,7 +310,8 @@ fn transformer(
             &normalised,
             &format!("{layer}.mha"),
             &mask,
-            (heads, width),
+            heads,
+            width,
         )?;
         x = builder.op("Add", &[&x, &attended], &[]);
         let normalised = builder.layer_norm(&x, &format!("{layer}.norm_1"))?;
@@ -341,7 +343,8 @@ fn attention(
     x: &str,
     layer: &str,
     mask: &str,
-    (heads, width): (i64, i64),
+    heads: i64,
+    width: i64,
 ) -> Result<Name, String> {
     let mut split = |part: &str, order: [i64; 4]| {
         let x = builder.linear(x, &format!("{layer}.{part}"))?;

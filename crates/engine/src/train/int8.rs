@@ -104,7 +104,8 @@ pub fn all_reduce_int8(
     group: &mut Group,
     tag: u64,
     shards: u32,
-    (parameters, length): (usize, usize),
+    parameters: usize,
+    length: usize,
     changes: Vec<(u32, Sums)>,
     rounds_sum: bool,
 ) -> Result<Option<ShardGradient>, GroupError> {

@@ -184,7 +184,8 @@ impl Rows {
         &self,
         settings: &TreesSpec,
         sample: &Sample<'_>,
-        (first, second): (&[f32], &[f32]),
+        first: &[f32],
+        second: &[f32],
         output: usize,
         scores: &mut [f32],
     ) -> Tree {

@@ -50,7 +50,8 @@ pub(super) fn grow(
     table: &Table,
     settings: &TreesSpec,
     sample: &Sample<'_>,
-    (gradients, hessians): (&[f32], &[f32]),
+    gradients: &[f32],
+    hessians: &[f32],
     output: usize,
 ) -> (Tree, Vec<f32>) {
     let is_used = |index: &usize| {

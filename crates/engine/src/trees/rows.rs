@@ -165,7 +165,7 @@ impl Rows {
                         features,
                     };
                     (
-                        grow(table, settings, &sample, (&first, &second), output),
+                        grow(table, settings, &sample, &first, &second, output),
                         sum_of_squares(&first),
                     )
                 };
@@ -195,7 +195,8 @@ impl Rows {
                     trees.push(binned.grow(
                         settings,
                         &sample,
-                        (&first, &second),
+                        &first,
+                        &second,
                         output,
                         &mut self.scores,
                     ));

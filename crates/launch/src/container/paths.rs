@@ -34,7 +34,8 @@ pub fn named_paths<'a>(values: impl Iterator<Item = &'a String>) -> Vec<PathBuf>
 ///
 /// - `exists`: whether this machine has a path.
 pub fn warn_of_unmounted(
-    (program, command): (&Program, &[String]),
+    program: &Program,
+    command: &[String],
     variables: &BTreeMap<String, String>,
     mounts: &[(PathBuf, bool)],
     exists: impl Fn(&Path) -> bool,
@@ -115,7 +116,7 @@ mod tests {
             let exists = |path: &Path| here.iter().any(|it| path == Path::new(it));
             let command = [word.to_owned()];
             let mounts = [("/data".into(), true)];
-            let found = warn_of_unmounted((&program, &command), &program.env, &mounts, exists);
+            let found = warn_of_unmounted(&program, &command, &program.env, &mounts, exists);
             assert_eq!(found.is_some(), expected.is_some(), "{found:?}");
             assert!(found.unwrap_or_default().contains(expected.unwrap_or("")));
         }

@@ -202,11 +202,7 @@ impl Trainer {
             last = Some(value);
             let metrics = self.metrics(run, value);
             events.push(WorkerEvent::evaluation(
-                id,
-                (unit, unit),
-                value,
-                metrics,
-                None,
+                id, unit, unit, value, metrics, None,
             ));
         }
         run.reported = run.next;

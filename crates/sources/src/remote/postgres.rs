@@ -101,7 +101,7 @@ async fn new_rows_query(
     fetched: &mut Fetched,
 ) -> Result<String, Error> {
     catalog.check_incremental(remote)?;
-    let snapshot @ (oldest_open, end) = snapshot(remote, client).await?;
+    let (oldest_open, end) = snapshot(remote, client).await?;
     fetched.key = primary_key(remote, client).await?;
     let has_key = !options.key.is_empty() || !fetched.key.is_empty();
     // After this many transactions, old rows can have the same numbers as new ones. Then only a key shows which rows are new.
@@ -109,10 +109,12 @@ async fn new_rows_query(
         return Ok(remote.sql());
     }
     if let Some(Position::Table(since)) = options.since {
-        objection = objection.or(catalog.objection(options, since, snapshot));
+        objection = objection.or(catalog.objection(options, since, oldest_open, end));
         if objection.is_none()
             && !has_key
-            && catalog.is_refilled(remote, client, since, snapshot).await?
+            && catalog
+                .is_refilled(remote, client, since, oldest_open, end)
+                .await?
         {
             objection = Some("the table has no key, and its rows were replaced");
         }

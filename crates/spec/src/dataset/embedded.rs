@@ -27,7 +27,8 @@ impl Embedded {
     /// - `variance`: the mean over all features.
     pub fn new(
         input: Encoding,
-        (centre, variance): (Vec<f64>, f64),
+        centre: Vec<f64>,
+        variance: f64,
         empty: f64,
         for_trees: bool,
     ) -> Embedded {
@@ -79,8 +80,13 @@ mod tests {
 
     fn inputs(variance: f64, empty: f64, for_trees: bool, features: Option<&[f32]>) -> Vec<f32> {
         let column = "a".to_owned();
-        let moments = (vec![1.0], variance);
-        let embedded = Embedded::new(Encoding::Bytes { column }, moments, empty, for_trees);
+        let embedded = Embedded::new(
+            Encoding::Bytes { column },
+            vec![1.0],
+            variance,
+            empty,
+            for_trees,
+        );
         embedded.inputs(features).collect()
     }
 

@@ -59,7 +59,8 @@ impl Layer {
     /// A layer of a transformer. Biases are ignored.
     fn transformer(
         description: &str,
-        (inputs, outputs): (u64, u64),
+        inputs: u64,
+        outputs: u64,
         count: u64,
         positions: u64,
     ) -> Layer {
@@ -265,18 +266,18 @@ impl ModelSpec {
                 };
                 let attention = Layer {
                     has_weights: false,
-                    ..Layer::transformer("attention", (context, 2 * width), count, context)
+                    ..Layer::transformer("attention", context, 2 * width, count, context)
                 };
                 vec![
-                    Layer::transformer("the feed-forward layer", (width, width_x4), count, context),
-                    Layer::transformer("the feed-forward layer", (width_x4, width), count, context),
+                    Layer::transformer("the feed-forward layer", width, width_x4, count, context),
+                    Layer::transformer("the feed-forward layer", width_x4, width, count, context),
                     // Queries, keys, values and output, as a single layer.
-                    Layer::transformer("the projections", (width, width_x4), count, context),
+                    Layer::transformer("the projections", width, width_x4, count, context),
                     attention,
                     // Embeddings are looked up, without multiplications.
-                    Layer::transformer("the position embedding", (context, width), 1, 0),
-                    Layer::transformer("the byte embedding", (VOCABULARY.into(), width), 1, 0),
-                    Layer::transformer("the output layer", (width, outputs), 1, output_positions),
+                    Layer::transformer("the position embedding", context, width, 1, 0),
+                    Layer::transformer("the byte embedding", VOCABULARY.into(), width, 1, 0),
+                    Layer::transformer("the output layer", width, outputs, 1, output_positions),
                 ]
             }
             // The layers are not known, or the model cannot read this input.

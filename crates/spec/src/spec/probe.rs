@@ -55,7 +55,7 @@ pub(super) fn run(root: &Node, spec: &Spec, sink: &mut Sink) {
     for (a, b) in clash::PAIRS {
         let find = |name| search.space.parameters().iter().find(|p| p.name == name);
         if let (Some(a), Some(b)) = (find(a), find(b)) {
-            try_pair(root, &base, search, (a, b), &reported, sink);
+            try_pair(root, &base, search, a, b, &reported, sink);
         }
     }
 }
@@ -64,7 +64,8 @@ fn try_pair(
     root: &Node,
     base: &Spec,
     search: &SearchSpec,
-    (a, b): (&Parameter, &Parameter),
+    a: &Parameter,
+    b: &Parameter,
     reported: &BTreeSet<String>,
     sink: &mut Sink,
 ) {

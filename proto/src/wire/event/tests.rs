@@ -68,7 +68,8 @@ fn events_round_trip() {
     let replaces = Some(3..=u64::MAX);
     check_round_trip(WorkerEvent::evaluation(
         ID,
-        (4, 2),
+        4,
+        2,
         0.5,
         BTreeMap::new(),
         replaces,

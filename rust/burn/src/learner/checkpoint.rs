@@ -57,7 +57,8 @@ struct Saved {
 pub fn write<M: LearnerModel>(
     folder: &Path,
     learner: &Learner<M>,
-    (state, metrics): (State, History),
+    state: State,
+    metrics: History,
     store: &EventStoreClient,
 ) -> Result<(), Failure> {
     // A Learner shows its optimiser only to this type. Dropping it waits for its threads.

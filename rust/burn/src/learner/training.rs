@@ -298,7 +298,8 @@ impl<M: LearnerModel> Training<'_, M> {
             checkpoint::write(
                 folder,
                 self.learner,
-                (self.state.clone(), history),
+                self.state.clone(),
+                history,
                 &self.components.event_store,
             )
         })

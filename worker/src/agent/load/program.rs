@@ -50,7 +50,8 @@ impl Loader {
         let add = |proxy: &Proxy| {
             proxy.add_trial(
                 &order.label,
-                (self.host.worker, order.id),
+                self.host.worker,
+                order.id,
                 from,
                 metrics_file,
                 Spec::from_canonical(&order.spec).is_ok_and(|spec| is_job(&spec)),

@@ -29,10 +29,7 @@ impl Loader {
         };
         let mut results = Vec::new();
         for step in division.steps() {
-            match self
-                .do_step(&whole, &division, (*step, &results), slot)
-                .await
-            {
+            match self.do_step(&whole, &division, *step, &results, slot).await {
                 Ok(Some(of_step)) => results.push(of_step),
                 // Nothing refers to the files of earlier steps, so they may be gone. If it is the dataset, preparing it alone says so.
                 Ok(None)
@@ -53,7 +50,8 @@ impl Loader {
         &self,
         whole: &Task<'_>,
         division: &Division<'_>,
-        (step, results): (Step, &[Vec<String>]),
+        step: Step,
+        results: &[Vec<String>],
         slot: Slot,
     ) -> Result<Option<Vec<String>>, AttemptEnd> {
         let activity = match step {

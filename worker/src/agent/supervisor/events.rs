@@ -16,7 +16,8 @@ impl SlotSupervisors {
     pub(in crate::agent) fn handle_event(
         &mut self,
         slot: Slot,
-        (id, event): (Option<AttemptId>, SlotEvent),
+        id: Option<AttemptId>,
+        event: SlotEvent,
     ) -> Vec<SessionInput> {
         match (event, id) {
             (SlotEvent::Executor(message), id) => return self.handle_message(slot, id, message),
@@ -149,7 +150,7 @@ impl SlotSupervisors {
                     attempt.uploads.retention.add_evaluation(step, &metrics);
                 }
                 let metrics = metrics.into_iter().collect();
-                let event = WorkerEvent::evaluation(id, (step, epoch), value, metrics, replaces);
+                let event = WorkerEvent::evaluation(id, step, epoch, value, metrics, replaces);
                 return vec![event_input(slot, event)];
             }
             (ExecutorMessage::Checkpoint(written), Some(id)) => {

@@ -167,9 +167,8 @@ impl ModelData {
             let of_step = batches_of(step, steps, batches, batches_per_step);
             shards.clone().into_iter().flat_map(move |shard| {
                 let of_step = of_step.clone();
-                of_step.map(move |batch| {
-                    rows_of((rows, batches), batch_size, all_shards, batch, shard)
-                })
+                of_step
+                    .map(move |batch| rows_of(rows, batches, batch_size, all_shards, batch, shard))
             })
         });
         let loader = match self.remote[EvalSplit::Train as usize].clone() {
@@ -248,7 +247,8 @@ fn batches_of(step: u64, steps: u64, batches: u64, batches_per_step: u64) -> Ran
 
 /// The rows of a virtual shard in a batch. An epoch has `batches` batches, the last of which takes all remaining rows.
 fn rows_of(
-    (rows, batches): (u64, u64),
+    rows: u64,
+    batches: u64,
     batch_size: u64,
     shards: u32,
     batch: u64,
@@ -307,7 +307,8 @@ mod tests {
         let found: Vec<(u64, u64)> = (0..shards)
             .map(|shard| {
                 rows_of(
-                    (rows, rows.div_ceil(batch_size)),
+                    rows,
+                    rows.div_ceil(batch_size),
                     batch_size,
                     shards,
                     batch,
@@ -331,6 +332,6 @@ mod tests {
         check(10, 4, 2, 1, &[(4, 6), (6, 8)]);
         check(10, 4, 4, 2, &[(8, 8), (8, 9), (9, 9), (9, 10)]);
         check(3, 8, 2, 5, &[(0, 1), (1, 3)]);
-        assert_eq!(rows_of((9, 2), 4, 1, 3, 0).positions, 4..9);
+        assert_eq!(rows_of(9, 2, 4, 1, 3, 0).positions, 4..9);
     }
 }

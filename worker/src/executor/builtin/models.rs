@@ -255,7 +255,7 @@ impl Models {
         let shards = self.virtual_shards;
         let own_shards = self.own_shards;
         let quantised = self.quantised;
-        let sizes = self.sizes(step);
+        let (parameters, length) = self.sizes(step);
         let (model, own_step) = self.model_of(step);
         let count = own_shards * model.data.batches_in_step(own_step);
         let mut downloaded = Ok(());
@@ -277,13 +277,19 @@ impl Models {
             downloaded?;
             added.map_err(from_train_error)?;
             training_group.count_work(started.elapsed(), for_data);
-            training_group.reduce_quantised(step, sizes, gradients, strategy.rounds_sum)
+            training_group.reduce_quantised(
+                step,
+                parameters,
+                length,
+                gradients,
+                strategy.rounds_sum,
+            )
         } else {
             let gradients = add_shards(trainer, own_step, batches, shards, report);
             downloaded?;
             let gradients = gradients.map_err(from_train_error)?;
             training_group.count_work(started.elapsed(), for_data);
-            let sum = training_group.reduce(step, sizes, gradients);
+            let sum = training_group.reduce(step, parameters, length, gradients);
             sum.map_err(from_train_error)?
         };
         let sum = match sum {

@@ -136,7 +136,7 @@ impl Task {
             };
             features::compute(order, wanted, outbox, progress).and_then(to_json)
         } else if let Some((division, part)) = &divided {
-            let result = division.run(*part, (&path, &order.socket), out, progress);
+            let result = division.run(*part, &path, &order.socket, out, progress);
             result.map_err(|error| match error {
                 DataError::Download(e) if e.kind() == io::ErrorKind::NotFound => damaged_dataset(e),
                 error => from_data_error(error),

@@ -162,7 +162,8 @@ impl TrainingGroup {
     pub fn reduce(
         &mut self,
         step: u64,
-        (parameters, length): (usize, usize),
+        parameters: usize,
+        length: usize,
         mut gradients: Vec<(Range<u32>, ShardGradient)>,
     ) -> Result<Result<Option<ShardGradient>, GroupError>, TrainError> {
         let started = Instant::now();
@@ -202,13 +203,22 @@ impl TrainingGroup {
     pub fn reduce_quantised(
         &mut self,
         step: u64,
-        sizes: (usize, usize),
+        parameters: usize,
+        length: usize,
         gradients: Vec<(u32, Sums)>,
         rounds_sum: bool,
     ) -> Result<Option<ShardGradient>, GroupError> {
         let started = Instant::now();
         let shards = self.virtual_shards;
-        let sum = all_reduce_int8(self.group()?, step, shards, sizes, gradients, rounds_sum);
+        let sum = all_reduce_int8(
+            self.group()?,
+            step,
+            shards,
+            parameters,
+            length,
+            gradients,
+            rounds_sum,
+        );
         self.count_waiting(started.elapsed());
         sum
     }

@@ -366,7 +366,7 @@ impl<'a> Run<'a> {
                 let pending = || (is_kept && trial.is_reporter()).then(pending);
                 self.started
                     .shards
-                    .add((shard, at.epoch), &path, copy.is_some(), pending)?;
+                    .add(shard, at.epoch, &path, copy.is_some(), pending)?;
                 copy.iter().for_each(|copy| delete(copy));
             }
             // This may take long. Meanwhile, the program must get orders to end.

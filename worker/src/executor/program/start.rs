@@ -270,7 +270,7 @@ impl<'a> Launch<'a> {
         let program = self.program;
         // Otherwise they have only met to restore the checkpoint.
         let link = link.filter(|_| self.is_shared() || !program.checkpoint_files.is_empty());
-        let team = |service| link.map(|link| Team::start(trial, link, service));
+        let team = |service| link.map(|(link, phase)| Team::start(trial, link, phase, service));
         if program.checkpoint_files.is_empty() {
             return Ok((None, team(None).transpose()?));
         }
@@ -300,10 +300,8 @@ impl<'a> Launch<'a> {
             &self.folder,
             restored,
             is_detached,
-            (
-                team.as_ref().map(Team::handle),
-                on_each.saturating_mul(members.into()),
-            ),
+            team.as_ref().map(Team::handle),
+            on_each.saturating_mul(members.into()),
         )?;
         let from = trial.begin.order.from.as_ref();
         let watched = Watched::new(watcher, from.map(|from| from.step));

@@ -121,7 +121,8 @@ impl Team {
     /// No thread can be started.
     pub fn start(
         trial: &Trial<'_>,
-        (link, phase): (Link, Phase),
+        link: Link,
+        phase: Phase,
         service: Option<Service>,
     ) -> io::Result<Team> {
         phase.has_started.store(true, Ordering::Relaxed);

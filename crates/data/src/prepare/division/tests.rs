@@ -83,7 +83,7 @@ fn images_in_parts_equal_those_of_one_machine() {
                     blob(digest)
                 };
                 division
-                    .run(part, (&only_inputs, &blobs), folder, &mut |_| true)
+                    .run(part, &only_inputs, &blobs, folder, &mut |_| true)
                     .unwrap()
             };
             let step: Vec<String> = (0..division.parts(&results).unwrap()).map(run).collect();

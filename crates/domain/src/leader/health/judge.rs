@@ -101,7 +101,8 @@ impl Leader {
         &mut self,
         time: Time,
         cluster: &Cluster,
-        (worker, member): (WorkerId, AttemptId),
+        worker: WorkerId,
+        member: AttemptId,
         end: &AttemptEnd,
     ) -> Vec<Command> {
         let id = member.without_member();
@@ -112,7 +113,7 @@ impl Leader {
         self.health.ledger.now = time.now;
         let has_failed = matches!(end, AttemptEnd::Failed { .. });
         if has_failed || (trial.is_failing() && trial.has_failed()) {
-            let reason = self.judge_failure(time, cluster, (worker, sweep, trial), end);
+            let reason = self.judge_failure(time, cluster, worker, sweep, trial, end);
             return Vec::from_iter(reason.map(|reason| Command::Excuse { id, reason }));
         }
         let is_judged = matches!(
@@ -159,7 +160,9 @@ impl Leader {
         &mut self,
         time: Time,
         cluster: &Cluster,
-        (worker, sweep, trial): (WorkerId, &Sweep, &Trial),
+        worker: WorkerId,
+        sweep: &Sweep,
+        trial: &Trial,
         end: &AttemptEnd,
     ) -> Option<String> {
         let id = sweep.attempt_of(trial);
@@ -195,7 +198,7 @@ impl Leader {
                 || trial.faults + 1 >= sweep.spec.retry.attempts;
             let runs_once = sweep.spec.program.iter().any(|program| program.runs_once)
                 || !sweep.spec.may_start_over();
-            let incident = self.incident(time, cluster, (worker, sweep, trial), end)?;
+            let incident = self.incident(time, cluster, worker, sweep, trial, end)?;
             self.record_incident(
                 time,
                 cluster,
@@ -232,7 +235,9 @@ impl Leader {
         &self,
         time: Time,
         cluster: &Cluster,
-        (worker, sweep, trial): (WorkerId, &Sweep, &Trial),
+        worker: WorkerId,
+        sweep: &Sweep,
+        trial: &Trial,
         end: &AttemptEnd,
     ) -> Option<Incident> {
         let mut sites = sites_of(cluster, sweep.attempt_of(trial)).into_iter();

@@ -408,7 +408,7 @@ impl Leader {
             if let WorkerEvent::Ended { id, end } = &mut event {
                 commands.extend(judge_member_end(cluster, *id, end, time.wall));
                 if !has_yielded {
-                    commands.extend(self.judge_end(time, cluster, (worker, *id), end));
+                    commands.extend(self.judge_end(time, cluster, worker, *id, end));
                 }
                 commands.extend(self.guard_end(cluster, worker, *id, end, &commands));
             }

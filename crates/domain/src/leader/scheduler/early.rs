@@ -89,8 +89,14 @@ impl Leader {
         let next = next.filter(|_| sweep.parallel_left() > 0)?;
         let trial = sweep.live_trial(next.number)?;
         let mut free = self.free_slots(cluster, sweep, load).ok()?.into_iter();
-        let earlier = (&trial.history[..], &Crowding::new());
-        let slots = take_slots(cluster, &sweep.spec, load, &mut free, earlier);
+        let slots = take_slots(
+            cluster,
+            &sweep.spec,
+            load,
+            &mut free,
+            &trial.history[..],
+            &Crowding::new(),
+        );
         let slots = slots.filter(|slots| slots.len() <= self.members_allowed(cluster, sweep, 0))?;
         let attempt = trial.attempt.next();
         let at = time.wall;

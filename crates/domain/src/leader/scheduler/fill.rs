@@ -92,7 +92,8 @@ impl<'a> Fill<'a> {
     pub(in crate::leader) fn peek(
         &mut self,
         leader: &Leader,
-        (time, cluster): (Time, &Cluster),
+        time: Time,
+        cluster: &Cluster,
         proposed: &BTreeSet<TrialId>,
     ) -> Option<&Need<'a>> {
         if self.next.is_none() && self.left > 0 {
@@ -101,7 +102,7 @@ impl<'a> Fill<'a> {
                 left > 0 && fill.new < left.saturating_add(fill.delayed)
             };
             self.next = self
-                .next_waiting(leader, (time, cluster), proposed)
+                .next_waiting(leader, time, cluster, proposed)
                 .or_else(|| self.next_move(leader, proposed))
                 .or_else(|| may_create(self).then_some(Need::New));
         }
@@ -124,7 +125,8 @@ impl<'a> Fill<'a> {
     fn next_waiting(
         &mut self,
         leader: &Leader,
-        (time, cluster): (Time, &Cluster),
+        time: Time,
+        cluster: &Cluster,
         proposed: &BTreeSet<TrialId>,
     ) -> Option<Need<'a>> {
         let sweep = self.sweep;

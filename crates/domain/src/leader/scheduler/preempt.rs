@@ -73,7 +73,7 @@ impl<'a> Round<'a> {
         let mut count = 0;
         let mut is_ready = None;
         while count < count_max
-            && let Some(need) = fill.peek(self.leader, (self.time, self.cluster), &self.proposed)
+            && let Some(need) = fill.peek(self.leader, self.time, self.cluster, &self.proposed)
         {
             // A turn is either for trials that exist, or for those that the sampler is asked for.
             let exists = matches!(need, Need::Start(_) | Need::Move(_));

@@ -226,7 +226,7 @@ impl<'a> Round<'a> {
     }
 
     fn peek<'f>(&self, fill: &'f mut Fill<'a>) -> Option<&'f Need<'a>> {
-        fill.peek(self.leader, (self.time, self.cluster), &self.proposed)
+        fill.peek(self.leader, self.time, self.cluster, &self.proposed)
     }
 
     /// What the owner's limit of GPUs leaves for a sweep; `None` if that is too little for a trial.
@@ -277,8 +277,10 @@ impl<'a> Round<'a> {
             && allowed >= usize::from(spec.resources.min_workers())
         {
             let proposed = self.leader.pending.values().chain([&fill.pending]);
-            let others = (history, &crowding(cluster, sweep, proposed));
-            let take = |free: &mut IntoIter<_>| take_slots(cluster, spec, &self.load, free, others);
+            let crowding = crowding(cluster, sweep, proposed);
+            let take = |free: &mut IntoIter<_>| {
+                take_slots(cluster, spec, &self.load, free, history, &crowding)
+            };
             let shunned = match self.peek(fill) {
                 Some(Need::Start(trial)) => self.leader.shunned(cluster, sweep, trial.number),
                 _ => None,

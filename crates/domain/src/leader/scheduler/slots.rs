@@ -148,7 +148,8 @@ pub(in crate::leader) fn take_slots(
     spec: &Spec,
     load: &Load,
     free: &mut IntoIter<Vec<Place>>,
-    (history, crowding): (&[AttemptRecord], &Crowding),
+    history: &[AttemptRecord],
+    crowding: &Crowding,
 ) -> Option<Vec<Place>> {
     if history.is_empty() && crowding.is_empty() {
         return free.next();

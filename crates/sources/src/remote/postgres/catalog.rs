@@ -135,7 +135,8 @@ impl Catalog {
         &self,
         options: &FetchOptions,
         since: TablePosition,
-        (oldest_open, end): (u64, u64),
+        oldest_open: u64,
+        end: u64,
     ) -> Option<&'static str> {
         if oldest_open < since.next {
             return Some("the database was restored: its transaction ids have gone back");
@@ -169,7 +170,8 @@ impl Catalog {
         remote: &Remote,
         client: &Client,
         since: TablePosition,
-        (oldest_open, end): (u64, u64),
+        oldest_open: u64,
+        end: u64,
     ) -> Result<bool, Error> {
         let is_materialized = self.relations.iter().any(|r| r.is_materialized);
         let rows = remote.sql();

@@ -90,8 +90,8 @@ pub async fn unpack(
     }
     for round in rounds {
         fetcher
-            .transfer_all(round, |fetcher, (blob, from, to)| {
-                place(fetcher, blob, from, to, counter())
+            .transfer_all(round, |fetcher, (blob, from, (to, offset))| {
+                place(fetcher, blob, from, to, offset, counter())
             })
             .await?;
     }
@@ -116,7 +116,8 @@ async fn place(
     fetcher: BlobFetcher,
     blob: BlobRef,
     sources: Vec<(PathBuf, u64)>,
-    (to, offset): (PathBuf, u64),
+    to: PathBuf,
+    offset: u64,
     count: Arc<dyn Fn(u64) + Send + Sync>,
 ) -> Result<(), FetchError> {
     let target = to.clone();

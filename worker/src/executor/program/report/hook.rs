@@ -77,7 +77,8 @@ impl Hook {
     pub fn start(
         trial: &Trial<'_>,
         program: &Program,
-        (work, earlier): (&Path, &[PathBuf]),
+        work: &Path,
+        earlier: &[PathBuf],
         on_record: impl Fn(Record) + Send + 'static,
     ) -> io::Result<Hook> {
         let folder = trial.begin.spool.join("hook");

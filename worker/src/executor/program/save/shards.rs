@@ -131,7 +131,8 @@ impl Shards {
     /// It cannot be read, or another process has saved a different file with the same name.
     pub fn add(
         &mut self,
-        (shard, epoch): (Shard, u64),
+        shard: Shard,
+        epoch: u64,
         path: &Path,
         is_copy: bool,
         pending: impl FnOnce() -> Option<PendingCheckpoint>,

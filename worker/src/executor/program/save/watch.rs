@@ -118,7 +118,8 @@ impl Watcher {
         folder: &Folder,
         restored: Option<Origin>,
         is_detached: bool,
-        (team, processes): (Option<Handle>, u32),
+        team: Option<Handle>,
+        processes: u32,
     ) -> io::Result<Watcher> {
         let Listing {
             files, checkpoints, ..
@@ -145,7 +146,8 @@ impl Watcher {
         let hook = start_hook(
             trial,
             program,
-            (&folder.work, &Vec::from_iter(folders.clone())),
+            &folder.work,
+            &Vec::from_iter(folders.clone()),
             on_record,
         );
         folders.insert(folder.work.canonicalize()?);
@@ -241,15 +243,16 @@ impl Watcher {
     }
 }
 
-/// `None` if the program runs without the hook. `folders`: see [`Hook::start`].
+/// `None` if the program runs without the hook. `earlier`: see [`Hook::start`].
 fn start_hook(
     trial: &Trial<'_>,
     program: &Program,
-    folders: (&Path, &[PathBuf]),
+    work: &Path,
+    earlier: &[PathBuf],
     on_record: impl Fn(Record) + Send + 'static,
 ) -> Option<Hook> {
     let started =
-        hook::is_wanted(program).then(|| Hook::start(trial, program, folders, on_record))?;
+        hook::is_wanted(program).then(|| Hook::start(trial, program, work, earlier, on_record))?;
     started
         .inspect_err(|error| eprintln!("Python's steps and saves cannot be followed: {error}"))
         .ok()

@@ -79,8 +79,13 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
         let (port, listener, claim) = reserve_port(None)?;
         let nodes = Nodes::single(port);
         if is_elastic(trial) {
-            let address = (nodes.host.clone(), port);
-            all.extend(variables(&only_member(), address, label, has_gpu));
+            all.extend(variables(
+                &only_member(),
+                nodes.host.clone(),
+                port,
+                label,
+                has_gpu,
+            ));
         }
         return Ok(Joined {
             others: None,
@@ -91,7 +96,7 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
     };
     let connected = connect(trial, member, needs_team)?;
     let (host, port) = connected.master_address;
-    all.extend(variables(member, (host, port), label, has_gpu));
+    all.extend(variables(member, host, port, label, has_gpu));
     let nodes = Nodes {
         count: member.members,
         rank: member.id,
@@ -258,7 +263,8 @@ fn connect(
 /// The variables that torchrun sets, and others that Lightning and accelerate need. `run_id`: the same for all members.
 fn variables(
     member: &MemberInfo,
-    (host, port): (String, u16),
+    host: String,
+    port: u16,
     run_id: &str,
     has_gpu: bool,
 ) -> Vec<(&'static str, String)> {
@@ -333,9 +339,8 @@ mod tests {
             ports: None,
             encrypts: false,
         };
-        let master_address = || ("10.0.0.1".to_owned(), 4_000);
         let value = |name: &str, member: &MemberInfo| {
-            let variables = variables(member, master_address(), "a/0", false);
+            let variables = variables(member, "10.0.0.1".to_owned(), 4_000, "a/0", false);
             let found = variables.into_iter().find(|(n, _)| *n == name);
             found.map(|(_, value)| value).unwrap_or_default()
         };

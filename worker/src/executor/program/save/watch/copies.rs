@@ -52,7 +52,8 @@ impl Copies {
     pub fn update(
         &mut self,
         listing: &Listing,
-        (checkpoint, best): (&Path, &[&Path]),
+        checkpoint: &Path,
+        best: &[&Path],
         others: &Others,
         may_link: impl Fn(&Path) -> bool,
     ) -> io::Result<()> {

@@ -64,7 +64,7 @@ pub fn serve(
     let restored = owns_folder.then(|| Listing::read(&folder.work, &patterns));
     let (sender, records) = channel();
     // Fails only after the first member has left. The script then goes on.
-    let hook = start_hook(trial, program, (&folder.work, &[]), move |record| {
+    let hook = start_hook(trial, program, &folder.work, &[], move |record| {
         drop(sender.send(record))
     });
     let member = Member {

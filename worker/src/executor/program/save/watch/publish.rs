@@ -85,7 +85,7 @@ impl Watch {
         let may_link =
             |path: &Path| is_told && self.work == self.private && self.announced.has(path);
         self.copies
-            .update(&self.listing, (checkpoint, &best), &self.others, may_link)
+            .update(&self.listing, checkpoint, &best, &self.others, may_link)
     }
 
     /// Hands over the checkpoints whose place is known. `now`: `Duration::MAX` after the program's end.

@@ -95,7 +95,7 @@ impl Launch<'_> {
         let owner = owner.map_err(io_failed("make a home folder"))?;
         let mounts = self.mounts(engine);
         let all = &self.variables.0;
-        let text = warn_of_unmounted((self.program, program), all, &mounts, Path::exists);
+        let text = warn_of_unmounted(self.program, program, all, &mounts, Path::exists);
         // The operator's options may mount anything.
         let text = text.map(|text| {
             if engine.options.is_empty() {
