@@ -189,7 +189,7 @@ async fn show(global: &Global, selector: &str) -> Outcome {
     // The Python module keeps digests in these.
     let is_digest = |key: &str| matches!(key, "bonfire.call" | "bonfire.function");
     let tags = document.tags.iter().filter(|(key, _)| !is_digest(key));
-    let tags = Vec::from_iter(tags.map(|(key, value)| format!("{key}={value}")));
+    let tags: Vec<_> = tags.map(|(key, value)| format!("{key}={value}")).collect();
     if !tags.is_empty() {
         facts.push(("tags", tags.join(" ")));
     }

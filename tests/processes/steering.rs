@@ -108,7 +108,7 @@ fn a_sweep_that_is_narrowed_limited_and_overtaken_ends_with_the_same_weights() {
 
     let steered = weights(&fleet, &document);
     assert_eq!(
-        Vec::from_iter(steered.iter().map(|(lr, _)| *lr)),
+        steered.iter().map(|(lr, _)| *lr).collect::<Vec<_>>(),
         [0.001, 0.002, 0.003, 0.004]
     );
     let calm = submit(&fleet, "steered", &spec);

@@ -301,7 +301,7 @@ mod tests {
 
     #[track_caller]
     fn check(all: Vec<Gpu>, variables: &[(&str, &str)], expected: &str) {
-        let variables = BTreeMap::from_iter(variables.iter().copied());
+        let variables: BTreeMap<_, _> = variables.iter().copied().collect();
         let found = visible(all, |name| variables.get(name).map(|v| (*v).to_owned()));
         assert_eq!(ids(&found), expected, "{variables:?}");
     }

@@ -58,7 +58,7 @@ impl DatasetFile {
     /// The settings that do not go together.
     pub fn broken_rules(&self, file: &Path) -> Vec<BrokenRule> {
         let source = self.source(file);
-        let mut broken = Vec::from_iter(name::broken_rule(&self.name));
+        let mut broken: Vec<_> = name::broken_rule(&self.name).into_iter().collect();
         let problems = source.remote.problems();
         let is_cursor_allowed = problems.iter().all(|(path, _)| *path != "source.cursor");
         for (path, failure) in problems {

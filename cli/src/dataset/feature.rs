@@ -147,7 +147,7 @@ async fn warn_of_outdated(link: &Link, only: Option<&str>) -> Result<Outdated, E
     let outdated = feature::outdated(link, &feature::all(&link.api()).await?).await?;
     for (view, datasets) in &outdated {
         if only.is_none_or(|only| only == view) {
-            let datasets = Vec::from_iter(datasets.iter().cloned()).join(", ");
+            let datasets = datasets.iter().cloned().collect::<Vec<_>>().join(", ");
             warn_always(&format!(
                 "{view} is out of date, because the rows of {datasets} have changed; to compute it again: bonfire dataset update {view}"
             ));

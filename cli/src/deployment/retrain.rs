@@ -228,7 +228,7 @@ pub fn describe_all(document: &DeploymentDocument) -> String {
             (state, Some(describe_state(one))),
         ];
         let known = facts.map(|(key, value)| Some((key, value?)));
-        let facts = table::facts(&Vec::from_iter(known.into_iter().flatten()));
+        let facts = table::facts(&known.into_iter().flatten().collect::<Vec<_>>());
         format!("\nretraining {}\n{facts}", one.number)
     };
     all.iter().rev().map(describe).collect()

@@ -72,7 +72,7 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
             text::visible(source)
         )
     });
-    let rest = rest + &String::from_iter(places);
+    let rest = rest + &places.into_iter().collect::<String>();
     let line = format!("{file} is written: {}{rest}", text::bytes(bytes));
     let hint = "keep the last whole backup; if only this one of several coordinators lacks something, make the backup on another";
     print_with_gaps(document, line, &gaps).map_err(|e| e.context(file).hint(hint))

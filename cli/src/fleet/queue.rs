@@ -65,9 +65,9 @@ fn describe(queue: &QueueDocument) -> String {
     // Commands are too long for a column.
     let running = queue.running.iter().map(|one| (&one.trial, &one.command));
     let jobs = running.chain(queue.waiting.iter().map(|one| (&one.sweep, &one.command)));
-    let jobs = std::collections::BTreeSet::from_iter(
-        jobs.filter_map(|(name, command)| Some(vec![name.clone(), command.clone()?])),
-    );
+    let jobs: std::collections::BTreeSet<_> = jobs
+        .filter_map(|(name, command)| Some(vec![name.clone(), command.clone()?]))
+        .collect();
     if !jobs.is_empty() {
         parts.push(table::table(&["job", "command"], &[], jobs));
     }

@@ -50,7 +50,7 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
     if !jobs.is_empty() {
         note(&format!(
             "the restored fleet leaves these jobs of pools alone, unless their workers connect to it: {}",
-            Vec::from_iter(jobs).join(", ")
+            jobs.into_iter().collect::<Vec<_>>().join(", ")
         ));
     }
     let flags = if restored.is_joined {

@@ -78,7 +78,7 @@ fn input_row(encoding: &Encoding) -> Vec<String> {
             ..
         } => {
             let parts = parts.iter().map(|input| input.part.name());
-            let inputs = Vec::from_iter(number.iter().map(|_| "number").chain(parts));
+            let inputs: Vec<_> = number.iter().map(|_| "number").chain(parts).collect();
             (column, "date", inputs.join(", "))
         }
         Encoding::OneHot { column, values } | Encoding::Category { column, values } => {
@@ -231,7 +231,10 @@ impl Card {
                 provenance.packages,
             ),
         ] {
-            let rows = Vec::from_iter(facts.into_iter().map(|(name, value)| vec![name, value]));
+            let rows: Vec<_> = facts
+                .into_iter()
+                .map(|(name, value)| vec![name, value])
+                .collect();
             if !rows.is_empty() {
                 self.sections.push(Section {
                     title,

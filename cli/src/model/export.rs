@@ -199,9 +199,12 @@ async fn write_model(
     });
     written.map_err(cannot_write(&description_path))?;
     output.finish().map_err(&failed)?;
-    notices(&Vec::from_iter(
-        fold_note(&description).into_iter().chain(replaced),
-    ));
+    notices(
+        &fold_note(&description)
+            .into_iter()
+            .chain(replaced)
+            .collect::<Vec<_>>(),
+    );
     Ok(description_path)
 }
 

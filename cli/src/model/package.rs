@@ -184,7 +184,7 @@ impl Image {
             ))
         };
         let name = full_name(name);
-        let paths = Vec::from_iter(layers.iter().map(path));
+        let paths: Vec<_> = layers.iter().map(path).collect();
         let saved = json!([{ "Config": path(&config), "RepoTags": [name], "Layers": paths }]);
         fs::write(to.join("manifest.json"), saved.to_string())?;
         let manifest = json!({

@@ -70,7 +70,9 @@ async fn add_version(link: &Link, args: &Register) -> Result<AddedVersion, Error
     output::notices(trained.threshold_note().as_slice());
     let package = store_files(link, &mut trained, name).await?;
     let tags = package.tags.iter();
-    let tags = Vec::from_iter(tags.map(|(key, value)| json!({ "key": key, "value": value })));
+    let tags: Vec<_> = tags
+        .map(|(key, value)| json!({ "key": key, "value": value }))
+        .collect();
     let body =
         json!({ "name": name, "source": package.source, "run_id": package.run, "tags": tags });
     let path = mlflow_path("model-versions/create");

@@ -101,12 +101,11 @@ pub async fn take_from(
     let changed = of_training.iter().filter(|(name, digest)| {
         served.get(*name) != Some(digest) && name.file_name() != path.file_name()
     });
-    let changed = Vec::from_iter(
-        changed
-            .map(|(name, _)| name.to_string_lossy())
-            .take(NAMES_MAX),
-    )
-    .join(", ");
+    let changed = changed
+        .map(|(name, _)| name.to_string_lossy())
+        .take(NAMES_MAX)
+        .collect::<Vec<_>>()
+        .join(", ");
     let mut files = archive.map_or_else(|| "none".to_owned(), |blob| blob.digest.short());
     if !changed.is_empty() {
         warn(&text::visible(&format!(

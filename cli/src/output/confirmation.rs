@@ -20,7 +20,11 @@ pub fn describe(document: &SweepDocument) -> Option<String> {
             text::optional(candidate.mean),
             candidate.interval.map_or_else(|| "-".to_owned(), interval),
             candidate.values.len().to_string(),
-            Vec::from_iter(dropped.into_iter().chain(failed)).join(", "),
+            dropped
+                .into_iter()
+                .chain(failed)
+                .collect::<Vec<_>>()
+                .join(", "),
         ]
     };
     let best = document.best.as_ref().map(|best| &best.trial);

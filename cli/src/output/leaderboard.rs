@@ -61,10 +61,14 @@ pub fn not_kept(document: &SweepDocument) -> Option<String> {
     trials.retain(|trial| !trial.not_kept.is_empty());
     let best = document.best.as_ref().map(|best| &best.trial);
     let why = document.best.as_ref().and_then(|b| b.no_weights.as_deref());
-    let mut lines = Vec::from_iter(best.zip(why).map(|(trial, why)| {
-        let why = text::visible(why);
-        format!("the best trial, {trial}, has no checkpoint with its value: {why}")
-    }));
+    let mut lines: Vec<_> = best
+        .zip(why)
+        .map(|(trial, why)| {
+            let why = text::visible(why);
+            format!("the best trial, {trial}, has no checkpoint with its value: {why}")
+        })
+        .into_iter()
+        .collect();
     let of_best = trials.iter().find(|trial| Some(&trial.trial) == best);
     // Without a best trial, as in an array, all are equally important.
     let count = if best.is_some() { 1 } else { BEST_MAX };

@@ -43,7 +43,7 @@ pub fn describe(name: &str, changes: &[String]) -> String {
         return format!("{name} already has these settings");
     }
     let line = |change: &String| format!("{name}: changed {}", text::visible(change));
-    Vec::from_iter(changes.iter().map(line)).join("\n")
+    changes.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// Asks the coordinator to edit the sweep with this name.

@@ -162,7 +162,7 @@ pub async fn trial(global: &Global, args: &PlotTrial) -> Outcome {
     }
     let by_step = lines
         .values()
-        .any(|points| needs_steps(&Vec::from_iter(points.iter().map(|[epoch, ..]| *epoch))));
+        .any(|points| needs_steps(&points.iter().map(|[epoch, ..]| *epoch).collect::<Vec<_>>()));
     let point = |[epoch, step, value]: [f64; 3]| (if by_step { step } else { epoch }, value);
     let line = |(name, points): (String, Vec<[f64; 3]>)| Line {
         name,

@@ -152,7 +152,10 @@ pub async fn next_commands(link: &Link, name: &str) -> Vec<(&'static str, String
         let is_refit = outline.trains_on_all_rows;
         let model = outline.name.unwrap_or("model").trim_end_matches(SUFFIX);
         let register = format!("bonfire model register {name} {model}{flags}");
-        return Vec::from_iter(is_refit.then_some(("register the model", register)));
+        return is_refit
+            .then_some(("register the model", register))
+            .into_iter()
+            .collect::<Vec<_>>();
     };
     let mut commands = Vec::new();
     if spec

@@ -125,7 +125,7 @@ pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> O
             });
             format!(
                 "{}{} has {} the rehearsal",
-                String::from_iter(lines),
+                lines.into_iter().collect::<String>(),
                 file.path.display(),
                 if passed { "passed" } else { "failed" }
             )
@@ -337,13 +337,12 @@ impl Stage<'_> {
                 break;
             }
         }
-        let new = Vec::from_iter(
-            notes()
-                .lines()
-                .skip(old_notes)
-                .filter_map(|line| serde_json::from_str::<verdict::Note>(line).ok()),
-        );
-        start.notes = Vec::from_iter(new.into_iter().skip_while(|note| !note.is_first));
+        let new: Vec<_> = notes()
+            .lines()
+            .skip(old_notes)
+            .filter_map(|line| serde_json::from_str::<verdict::Note>(line).ok())
+            .collect();
+        start.notes = new.into_iter().skip_while(|note| !note.is_first).collect();
         Ok(start)
     }
 }

@@ -205,7 +205,10 @@ async fn compare(
             {
                 // The join has added the entities of its views to the columns that are left out.
                 let views = feature::definitions(&front.link.api(), &old.join).await?;
-                let entities = Vec::from_iter(views.iter().map(|v| feature::drop_entry(&v.entity)));
+                let entities: Vec<_> = views
+                    .iter()
+                    .map(|v| feature::drop_entry(&v.entity))
+                    .collect();
                 let is_other = |name: &&String| !entities.contains(name);
                 let old_names = old.drop.iter();
                 let new_names = new.drop.iter();

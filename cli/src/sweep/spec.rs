@@ -77,10 +77,10 @@ pub fn check_parameter_file(file: &SpecFile) -> Result<(), Error> {
         .search
         .iter()
         .flat_map(|search| search.space.parameters());
-    let choosers = Vec::from_iter(
-        all.flat_map(|parameter| &parameter.when)
-            .map(|condition| condition.parameter.as_str()),
-    );
+    let choosers: Vec<_> = all
+        .flat_map(|parameter| &parameter.when)
+        .map(|condition| condition.parameter.as_str())
+        .collect();
     let is_passed = |key: &str| {
         program
             .command
@@ -122,7 +122,10 @@ pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> 
     let mut submission = submit::prepare(link, &file, own_class).await?;
     if let Some(program) = &mut submission.spec.program {
         program.data_files = data_files::upload(link, &file).await?;
-        for version in Vec::from_iter(program.file_sources().filter_map(|source| source.version()))
+        for version in program
+            .file_sources()
+            .filter_map(|source| source.version())
+            .collect::<Vec<_>>()
         {
             let manifest = bonfire_client::documents::manifest(&link.fleet, version).await?;
             program.reads_in_place |= manifest.tree.is_some_and(|tree| tree.place.is_some());

@@ -60,7 +60,11 @@ pub(super) async fn find(client: &Client, selector: &str) -> Result<Provenance, 
 pub(super) fn differences(first: &Provenance, second: &Provenance) -> Vec<Difference> {
     let mut found = Vec::new();
     let mut compare = |group, facts: fn(&Provenance) -> &Facts| {
-        for name in BTreeSet::from_iter(facts(first).keys().chain(facts(second).keys())) {
+        for name in facts(first)
+            .keys()
+            .chain(facts(second).keys())
+            .collect::<BTreeSet<_>>()
+        {
             let [first, second] = [first, second].map(|one| facts(one).get(name).cloned());
             if first != second {
                 found.push(Difference {

@@ -75,12 +75,12 @@ fn compare(first: &Provenance, second: &Provenance, flags: &str) {
                 one.first.as_ref()?
             ))
         };
-        let named = Vec::from_iter(
-            all.iter()
-                .filter(|one| one.group == group)
-                .filter_map(describe)
-                .take(NAMED_MAX),
-        );
+        let named: Vec<_> = all
+            .iter()
+            .filter(|one| one.group == group)
+            .filter_map(describe)
+            .take(NAMED_MAX)
+            .collect();
         if !named.is_empty() {
             warn(&format!(
                 "the repeat has other {group}, such as {}: see bonfire trial diff {old} {new}{flags}",

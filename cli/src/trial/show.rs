@@ -81,7 +81,13 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
     if let Some(command) = &document.command {
         facts.push((
             "command",
-            text::visible(&Vec::from_iter(command.iter().map(|word| text::quoted(word))).join(" ")),
+            text::visible(
+                &command
+                    .iter()
+                    .map(|word| text::quoted(word))
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            ),
         ));
     }
     if let Some(files) = &document.files {
@@ -180,25 +186,26 @@ fn add_provenance<'a>(facts: &mut Vec<(&'a str, String)>, provenance: &'a Proven
             .chain(&provenance.data)
             .map(|(name, value)| (name.as_str(), value.clone())),
     );
-    let packages = Vec::from_iter(
-        provenance
-            .packages
-            .iter()
-            .map(|(name, version)| format!("{name}=={version}")),
-    );
-    let mut results = Vec::from_iter(
-        provenance
-            .results
-            .iter()
-            .map(|(name, value)| format!("{name} {}", text::optional(value.parse().ok()))),
-    );
+    let packages: Vec<_> = provenance
+        .packages
+        .iter()
+        .map(|(name, version)| format!("{name}=={version}"))
+        .collect();
+    let mut results: Vec<_> = provenance
+        .results
+        .iter()
+        .map(|(name, value)| format!("{name} {}", text::optional(value.parse().ok())))
+        .collect();
     if results.len() > RESULTS_MAX {
         let more = results.drain(RESULTS_MAX..).count();
         results.push(format!("and {more} more in -o json"));
     }
     for (mut title, parts) in [("packages", packages), ("results", results)] {
         let lines = text::wrap(
-            &Vec::from_iter(parts.iter().map(|part| text::visible(part))),
+            &parts
+                .iter()
+                .map(|part| text::visible(part))
+                .collect::<Vec<_>>(),
             ", ",
             76,
         );

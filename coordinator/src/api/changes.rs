@@ -72,7 +72,7 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
             (parent.sweep, [edit, Some(fork)])
         }
     };
-    let steps = Vec::from_iter(steps.into_iter().flatten());
+    let steps: Vec<_> = steps.into_iter().flatten().collect();
     take_steps(context, id, &steps).await
 }
 

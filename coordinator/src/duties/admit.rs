@@ -30,7 +30,7 @@ pub(crate) async fn admit(
             .leader
             .iter()
             .flat_map(|leader| leader.away_workers(view.cluster));
-        let all = Vec::from_iter(workers.chain(away));
+        let all: Vec<_> = workers.chain(away).collect();
         let sizes = all.iter().map(|info| (info.memory, info.numerics.as_str()));
         let gpus = all
             .iter()
@@ -64,5 +64,9 @@ pub(crate) async fn admit(
 
 /// One problem a line.
 pub(crate) fn describe(problems: &[Problem]) -> String {
-    Vec::from_iter(problems.iter().map(ToString::to_string)).join("\n")
+    problems
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join("\n")
 }

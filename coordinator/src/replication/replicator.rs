@@ -202,7 +202,11 @@ impl Replicator {
 
     /// A client for each of the other coordinators.
     pub(super) fn clients(&self) -> Vec<HttpClient> {
-        Vec::from_iter(self.0.peers.iter().map(|peer| peer.client.clone()))
+        self.0
+            .peers
+            .iter()
+            .map(|peer| peer.client.clone())
+            .collect()
     }
 
     /// Number of other coordinators.

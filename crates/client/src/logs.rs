@@ -49,11 +49,11 @@ impl LogReader {
                 .path
                 .insert(trial_path(&resolve_trial(fleet, trial).await?)?),
         };
-        let positions = Vec::from_iter(
-            self.last_lines
-                .iter()
-                .map(|(attempt, line)| format!("{attempt}:{line}")),
-        );
+        let positions: Vec<_> = self
+            .last_lines
+            .iter()
+            .map(|(attempt, line)| format!("{attempt}:{line}"))
+            .collect();
         // At least one line of each attempt, for its position.
         let query = self.tail.map_or_else(
             || format!("after={}", positions.join(",")),

@@ -163,7 +163,7 @@ mod tests {
                 let ranks = 0..speeds.len();
                 let mut all: Vec<u32> = ranks.flat_map(|rank| division.shards(rank)).collect();
                 all.sort_unstable();
-                assert_eq!(all, Vec::from_iter(0..shards), "{division:?}");
+                assert_eq!(all, (0..shards).collect::<Vec<_>>(), "{division:?}");
             }
         }
     }

@@ -271,8 +271,11 @@ fn set_type(name: &str, kind: &str) -> String {
 /// How to make a text a missing value. The setting replaces the usual texts, so the advice lists the `others` that are needed, too.
 fn set_nulls(text: &str, others: &BTreeSet<String>) -> String {
     let texts = std::iter::once(text.trim()).chain(others.iter().map(String::as_str));
-    let list = Vec::from_iter(texts.clone().map(|text| Value::from(text).to_string()));
-    let flags = Vec::from_iter(texts.map(|text| flag("--null-value", text, "")));
+    let list: Vec<_> = texts
+        .clone()
+        .map(|text| Value::from(text).to_string())
+        .collect();
+    let flags: Vec<_> = texts.map(|text| flag("--null-value", text, "")).collect();
     let list = list.join(", ");
     let flags = flags.join(" ");
     format!("set data.null_values: [{list}] (with init or dataset add: {flags})")

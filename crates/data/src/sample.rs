@@ -186,7 +186,9 @@ impl RowSample {
         };
         let rows = labels.rows.iter().enumerate();
         let rows = rows.filter(|(_, row)| times.is_valid(**row));
-        let mut order = Vec::from_iter(rows.map(|(i, row)| (times.value(*row), mark(i as u64), i)));
+        let mut order: Vec<_> = rows
+            .map(|(i, row)| (times.value(*row), mark(i as u64), i))
+            .collect();
         // Rows with the same time are shuffled, because a table may be sorted by its label.
         order.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
         let (newest, comparable) = newest_and_comparable(&order);
@@ -258,7 +260,11 @@ fn newest_and_comparable(order: &[(f64, u64, usize)]) -> (Vec<usize>, Vec<usize>
     let season_days = day(*last) - day(*first) + SEASON_SLACK_DAYS;
     let is_in_season =
         |row: &&(f64, u64, usize)| (day(row.0) - day(*first)).rem_euclid(365.25) <= season_days;
-    let mut comparable = Vec::from_iter(earlier.iter().filter(is_in_season).map(|row| row.2));
+    let mut comparable: Vec<_> = earlier
+        .iter()
+        .filter(is_in_season)
+        .map(|row| row.2)
+        .collect();
     if comparable.is_empty() {
         comparable.extend(earlier.iter().map(|row| row.2));
     }

@@ -194,7 +194,7 @@ pub fn completed(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
 
 /// The warnings of [`admit`] that need neither data nor workers.
 pub fn own_warnings(spec: &Spec) -> Vec<String> {
-    let mut found = Vec::from_iter(warnings(spec).iter().map(ToString::to_string));
+    let mut found: Vec<_> = warnings(spec).iter().map(ToString::to_string).collect();
     found.extend(argument_warnings(spec).iter().map(ToString::to_string));
     if let Some(program) = &spec.program {
         found.extend(secret_warnings(program, |_| false));
@@ -247,8 +247,8 @@ fn judge(spec: &Spec, data: Option<Data<'_>>, workers: &Workers) -> (Vec<Problem
 /// The notes for a spec as it was written. Those about the columns of `data.valid` come last, because there may be very many.
 fn notes_about(written: &Spec, completed: &Spec, data: Data<'_>, workers: &Workers) -> Vec<String> {
     let (columns, rows) = data.statistics();
-    let classes = Vec::from_iter(workers.classes.iter().map(String::as_str));
-    let mut notes = Vec::from_iter(precision_note(written, &classes));
+    let classes: Vec<_> = workers.classes.iter().map(String::as_str).collect();
+    let mut notes: Vec<_> = precision_note(written, &classes).into_iter().collect();
     if let Some(valid) = data.valid {
         notes.extend(valid_label_notes(completed, valid));
     }

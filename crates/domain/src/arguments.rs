@@ -106,7 +106,11 @@ pub fn json_for_yaml(value: &serde_json::Value) -> String {
     match (value, text.split_once('e')) {
         (serde_json::Value::Array(items), _) => format!(
             "[{}]",
-            Vec::from_iter(items.iter().map(json_for_yaml)).join(",")
+            items
+                .iter()
+                .map(json_for_yaml)
+                .collect::<Vec<_>>()
+                .join(",")
         ),
         (serde_json::Value::Number(_), Some((digits, exponent))) => {
             let dot = if digits.contains('.') { "" } else { ".0" };
@@ -138,7 +142,11 @@ pub fn shell_line(words: &[impl AsRef<str>]) -> String {
             format!("'{}'", word.replace('\'', r"'\''"))
         }
     };
-    Vec::from_iter(words.iter().map(|word| quoted(word.as_ref()))).join(" ")
+    words
+        .iter()
+        .map(|word| quoted(word.as_ref()))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[cfg(test)]

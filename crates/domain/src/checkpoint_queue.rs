@@ -168,7 +168,10 @@ mod tests {
         };
         let mut waiting = Vec::new();
         for (step, size) in (1_u32..).zip(sizes) {
-            let metrics = Vec::from_iter(size.map(|size| ("size".to_owned(), size)));
+            let metrics: Vec<_> = size
+                .map(|size| ("size".to_owned(), size))
+                .into_iter()
+                .collect();
             retention.add_evaluation(step.into(), &metrics);
             waiting.push((step.into(), Some(step.into())));
         }

@@ -175,7 +175,7 @@ mod tests {
         };
         compare(
             Goal::Minimize,
-            &Vec::from_iter((0..).zip(values).map(runs)),
+            &(0..).zip(values).map(runs).collect::<Vec<_>>(),
             seeds,
         )
     }

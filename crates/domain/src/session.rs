@@ -417,7 +417,10 @@ impl Session {
 }
 
 fn send(events: Vec<Numbered>) -> Vec<SessionAction> {
-    Vec::from_iter((!events.is_empty()).then_some(SessionAction::Send(events)))
+    (!events.is_empty())
+        .then_some(SessionAction::Send(events))
+        .into_iter()
+        .collect()
 }
 
 fn ended(id: AttemptId, end: AttemptEnd) -> WorkerEvent {

@@ -101,9 +101,12 @@ fn all_13_sections_have_their_values() {
     assert_eq!(note.excuse.as_deref(), Some("its GPU has failed"));
 
     let worker = cluster.worker(WorkerId(0xfeed)).unwrap();
-    assert_eq!(Vec::from_iter(worker.postponed.keys()), [&16]);
+    assert_eq!(worker.postponed.keys().collect::<Vec<_>>(), [&16]);
     let slots = worker.scattered.values().flatten().map(|slot| slot.0);
-    assert_eq!(Vec::from_iter(slots), [0, 1, 2, 3, 8, 9, 10, 11]);
+    assert_eq!(
+        slots.into_iter().collect::<Vec<_>>(),
+        [0, 1, 2, 3, 8, 9, 10, 11]
+    );
     assert_eq!(cluster.closures().last().unwrap().reason, "a new fan");
     let used = cluster.gpus_by_user(WallMs(start.0 + 3_600_000))[&Some("team-a".to_owned())];
     assert_eq!((used.now, used.hours), (2.0, 4.0));

@@ -73,13 +73,16 @@ impl ParameterFile {
                 Event::Alias(_) => (Some(range), ""),
                 _ => continue,
             };
-            let path = Vec::from_iter(open.iter().map(|above| {
-                if above.is_map {
-                    above.key.clone()
-                } else {
-                    above.count.to_string()
-                }
-            }));
+            let path: Vec<_> = open
+                .iter()
+                .map(|above| {
+                    if above.is_map {
+                        above.key.clone()
+                    } else {
+                        above.count.to_string()
+                    }
+                })
+                .collect();
             if let Some(parent) = open.last_mut() {
                 if parent.is_map && parent.count % 2 == 0 {
                     key.clone_into(&mut parent.key);
@@ -108,11 +111,10 @@ impl ParameterFile {
     /// # Errors
     /// One parameter is a part of another.
     pub fn with(&self, parameters: &BTreeMap<String, Value>) -> Result<String, String> {
-        let mut changes = Vec::from_iter(
-            parameters
-                .iter()
-                .filter_map(|(key, value)| Some((self.places.get(key)?, key, value))),
-        );
+        let mut changes: Vec<_> = parameters
+            .iter()
+            .filter_map(|(key, value)| Some((self.places.get(key)?, key, value)))
+            .collect();
         changes.sort_by_key(|(place, ..)| place.start);
         let mut text = String::new();
         let mut end = 0;

@@ -30,7 +30,7 @@ impl Check {
             .collect();
         let table = format!(
             "CREATE TABLE {ROWS} ({})",
-            Vec::from_iter(columns).join(", ")
+            columns.into_iter().collect::<Vec<_>>().join(", ")
         );
         let mut sql = Sql::in_memory().ok()?;
         sql.connection().execute_batch(&table).ok()?;

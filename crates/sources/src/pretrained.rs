@@ -211,7 +211,7 @@ fn license(card: &str) -> Option<String> {
     let header: serde_json::Value = serde_saphyr::from_str(header).ok()?;
     let names = match header.get("license_name").unwrap_or(&header["license"]) {
         serde_json::Value::Array(names) => names.iter().filter_map(|name| name.as_str()).collect(),
-        name => Vec::from_iter(name.as_str()),
+        name => name.as_str().into_iter().collect::<Vec<_>>(),
     };
     Some(text::cut(&names.join(", "), 200)).filter(|names| !names.is_empty())
 }

@@ -302,7 +302,7 @@ impl Preparation {
         };
         let is_head = self.has_features && !self.computes_features();
         let heads = self.embed.keys().filter_map(|name| self.head_on(name));
-        let heads = Vec::from_iter(heads.chain(is_head.then(|| self.clone())));
+        let heads: Vec<_> = heads.chain(is_head.then(|| self.clone())).collect();
         let versions = std::iter::once(self.version).chain(self.valid);
         let sources = versions.flat_map(|version| heads.iter().map(move |head| (version, head)));
         sources

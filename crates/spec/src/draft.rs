@@ -141,7 +141,7 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
     if !table.types.is_empty() {
         let types = table.types.iter();
         let types = types.map(|(name, kind)| format!("{}: {}", quoted(name), kind.name()));
-        let types = Vec::from_iter(types).join(", ");
+        let types = types.into_iter().collect::<Vec<_>>().join(", ");
         line(format!("  types: {{ {types} }}"));
     }
     if let Some(label) = choice.label {

@@ -338,7 +338,7 @@ fn quantile_bins(points: &[(f64, f64)]) -> (Bins, Vec<f64>) {
 fn category_bins(column: &Column, non_null: u64) -> (Bins, Vec<f64>) {
     let share = |(_, count): &(String, u64)| *count as f64 / non_null as f64;
     let merged = merge_spellings(column.top.iter().map(|(value, count)| (value, count)));
-    let mut top = Vec::from_iter(merged);
+    let mut top: Vec<_> = merged.into_iter().collect();
     top.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
     let mut shares: Vec<f64> = top.iter().map(share).collect();
     shares.push((1.0 - shares.iter().sum::<f64>()).max(0.0));

@@ -348,7 +348,7 @@ fn data_files_are_one_source_or_several() {
     ] {
         let spec = read(with_data(data).as_bytes());
         check_round_trip(&spec);
-        let found = Vec::from_iter(spec.file_sources().map(|source| source.key()));
+        let found: Vec<_> = spec.file_sources().map(|source| source.key()).collect();
         assert_eq!(found.join(" "), keys);
         assert_eq!(spec.data, None);
     }
@@ -414,6 +414,6 @@ fn a_pattern_cannot_cut_off_an_exponent() {
         ("0.5 e-3", "0.5"),
     ] {
         let line = format!("loss {printed}");
-        assert_eq!(Vec::from_iter(metrics.find(&line)), [("loss", number)]);
+        assert_eq!(metrics.find(&line).collect::<Vec<_>>(), [("loss", number)]);
     }
 }

@@ -187,7 +187,7 @@ impl HttpClient {
             if addresses.has_or_wants(object) {
                 break;
             }
-            let wanted = Vec::from_iter(addresses.lock().wanted.drain().take(OBJECTS_MAX));
+            let wanted: Vec<_> = addresses.lock().wanted.drain().take(OBJECTS_MAX).collect();
             let signed: Vec<Option<String>> = match self.post("/v1/ranges/addresses", &wanted).await
             {
                 Err(error) if error.is_temporary() => return None,

@@ -127,7 +127,7 @@ impl Files {
                 let ranges = rows
                     .iter()
                     .map(|row| [self.entries[*row].bytes.clone(), self.piece_around(*row)]);
-                stream.read(&Vec::from_iter(ranges))
+                stream.read(&ranges.into_iter().collect::<Vec<_>>())
             }
             Source::Folder(folder) => {
                 let paths = rows.iter().map(|row| folder.join(self.path(*row)));

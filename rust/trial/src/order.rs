@@ -144,12 +144,12 @@ impl Order {
     /// ```
     pub fn whole_batches(&self, trial: &Trial, epoch: usize) -> Result<Vec<Batch>> {
         let mut batches = self.divide(trial.seed(), epoch, 0, 1, 0..1)?;
-        let rows = Vec::from_iter(
-            batches
-                .iter()
-                .flat_map(|batch| &batch.shards[0].rows)
-                .copied(),
-        );
+        let rows: Vec<_> = batches
+            .iter()
+            .flat_map(|batch| &batch.shards[0].rows)
+            .copied()
+            .into_iter()
+            .collect();
         let count = batches.len();
         for (index, batch) in batches.iter_mut().enumerate() {
             batch.positions = part(&(0..self.rows), index, count);
@@ -209,7 +209,7 @@ impl Order {
 
     /// The row at each position of an epoch.
     fn sequence(&self, key: u64, shards: usize) -> Vec<usize> {
-        let mut sequence = Vec::from_iter(0..self.rows);
+        let mut sequence: Vec<_> = (0..self.rows).collect();
         match (self.shuffle, &self.pieces) {
             (None, _) => {}
             (Some(_), None) => shuffle(&mut sequence, key),

@@ -71,7 +71,7 @@ mod tests {
             }
             schedule.is_due(at)
         });
-        assert_eq!(Vec::from_iter(due), expected);
+        assert_eq!(due.into_iter().collect::<Vec<_>>(), expected);
     }
 
     #[test]

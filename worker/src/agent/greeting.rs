@@ -46,7 +46,10 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
                 .display()
                 .to_string()
         });
-        labels.insert(SHARED.to_owned(), Vec::from_iter(paths).join(":"));
+        labels.insert(
+            SHARED.to_owned(),
+            paths.into_iter().collect::<Vec<_>>().join(":"),
+        );
     }
     let runs_programs = if config.programs { "yes" } else { "no" };
     let models = bonfire_engine::registered().into_iter();

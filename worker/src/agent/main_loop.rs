@@ -95,7 +95,7 @@ pub async fn run(
         let joins_again =
             agent.joins_again && end.is_ok() && !has_unsent && !shutdown.is_cancelled();
         if matches!(end, Ok(WorkerEnd::Drained)) && agent.is_connected && !joins_again {
-            for loader in Vec::from_iter(agent.supervisors.loaders.all().cloned()) {
+            for loader in agent.supervisors.loaders.all().cloned().collect::<Vec<_>>() {
                 let outputs = loader.outputs();
                 let patience = config.drain_max;
                 let _ = loader
@@ -418,7 +418,7 @@ impl Agent {
         });
         let checkpoints = self.session.unacknowledged_checkpoints();
         let blobs = checkpoints.flat_map(|(_, checkpoint)| checkpoint.blobs());
-        let digests = Vec::from_iter(blobs.map(|blob| blob.digest));
+        let digests: Vec<_> = blobs.map(|blob| blob.digest).collect();
         self.checkpoint_blobs = self
             .supervisors
             .loaders

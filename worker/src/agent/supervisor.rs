@@ -303,7 +303,10 @@ impl SlotSupervisors {
                 text,
             } => {
                 let warned = event_input(slot, WorkerEvent::Warned { id, topic, text });
-                Vec::from_iter(self.attempt(slot, id).map(|_| warned))
+                self.attempt(slot, id)
+                    .map(|_| warned)
+                    .into_iter()
+                    .collect::<Vec<_>>()
             }
             LoaderRequest::Prepared {
                 slot,

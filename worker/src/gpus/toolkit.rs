@@ -33,7 +33,7 @@ pub(super) struct Toolkit {
 pub(super) fn find_all() -> Vec<Toolkit> {
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
     let named = ["CUDA_PATH", "CUDA_HOME"].into_iter().filter_map(variable);
-    let mut usual = Vec::from_iter(variable("CONDA_PREFIX"));
+    let mut usual: Vec<_> = variable("CONDA_PREFIX").into_iter().collect();
     usual.extend(children(Path::new("/usr/local"), "cuda"));
     usual.extend(["/opt/cuda", "/usr"].map(PathBuf::from));
     let mut found: Vec<Toolkit> = named.flat_map(|root| in_folder(&root)).collect();

@@ -43,7 +43,7 @@ impl Account {
         let inherited = fs::read_dir("/proc/self/fd")?
             .flatten()
             .filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-        for descriptor in Vec::from_iter(inherited.filter(|number| *number > 2)) {
+        for descriptor in inherited.filter(|number| *number > 2).collect::<Vec<_>>() {
             let _ = unistd::close(descriptor); // that of the listing is closed already
         }
         // Leaves the operator's terminal. The leader of a process group cannot start a session.
@@ -88,7 +88,7 @@ impl Account {
         if fs::metadata("/proc/self/status").is_ok() {
             return Err(io::Error::other("the worker needs Linux 5.10 or later"));
         }
-        let groups = Vec::from_iter(self.groups.iter().map(|group| group.as_raw()));
+        let groups: Vec<_> = self.groups.iter().map(|group| group.as_raw()).collect();
         let same = u32::MAX;
         // SAFETY: the pointer is valid for that many ids. The functions of libc would change all threads.
         unsafe {

@@ -36,7 +36,10 @@ pub fn own_shared_memory() -> Option<PathBuf> {
 /// The names in a folder of shared memory, except the pinned ones.
 pub fn removable_names(folder: &Path) -> BTreeSet<OsString> {
     let list = fs::read(folder.join(PINNED)).unwrap_or_default();
-    let pinned = BTreeSet::from_iter(list.split(|byte| *byte == 0).map(OsStr::from_bytes));
+    let pinned: BTreeSet<_> = list
+        .split(|byte| *byte == 0)
+        .map(OsStr::from_bytes)
+        .collect();
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let names = entries.map(|entry| entry.file_name());
     names

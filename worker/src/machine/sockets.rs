@@ -16,7 +16,7 @@ pub fn all() -> Vec<Socket> {
         std::fs::read_to_string(format!("/proc/{}/net/{name}", std::process::id()))
             .unwrap_or_default()
     });
-    let parse = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
+    let parse = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [_, local, remote, _, _, _, _, uid, _, inode, ..] => Some(Socket {
             local: address(local)?,
             remote: address(remote)?,

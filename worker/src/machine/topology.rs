@@ -44,7 +44,7 @@ pub fn read(folder: &Path, allowed: &[usize], offset: usize) -> Vec<Core> {
 
 fn rotated<T>(map: BTreeMap<usize, T>, offset: usize) -> impl Iterator<Item = (usize, T)> {
     let first = offset % map.len().max(1);
-    let mut all = Vec::from_iter(map);
+    let mut all: Vec<_> = map.into_iter().collect();
     all.rotate_left(first);
     all.into_iter()
 }

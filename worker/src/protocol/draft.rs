@@ -40,7 +40,7 @@ impl Draft {
 /// # Errors
 /// A file has changed. It was a hard link to a file of the program, and the hook has not announced the write.
 pub fn check_unchanged(folder: &Path, versions: &[(String, Version)]) -> io::Result<()> {
-    let now = BTreeSet::from_iter(versions_below(folder));
+    let now: BTreeSet<_> = versions_below(folder).into_iter().collect();
     match versions.iter().find(|version| !now.contains(version)) {
         Some((_, (name, ..))) => Err(io::Error::other(format!(
             "{name} was overwritten from outside Python; set BONFIRE_HOOK: off in env"

@@ -25,10 +25,12 @@ impl Link {
             .into_iter()
             .flatten()
             .flatten();
-        let ended = Vec::from_iter(folders.filter_map(|folder| {
-            let id = fs::read_to_string(folder.path().join(LOCK_FILE)).ok()?;
-            Some(WorkerId(id.parse().ok()?).to_string())
-        }));
+        let ended: Vec<_> = folders
+            .filter_map(|folder| {
+                let id = fs::read_to_string(folder.path().join(LOCK_FILE)).ok()?;
+                Some(WorkerId(id.parse().ok()?).to_string())
+            })
+            .collect();
         let fleet: FleetDocument = documents::get(&self.fleet, documents::FLEET).await?;
         let busy = fleet
             .workers

@@ -81,7 +81,8 @@ fn compare(
             new: value(new)?,
             margin: 0.0,
         };
-        (has_same_class && !is_scaled).then(|| comparison.with_margin(&Vec::from_iter(differences)))
+        (has_same_class && !is_scaled)
+            .then(|| comparison.with_margin(&differences.into_iter().collect::<Vec<_>>()))
     };
     let key = objective.metric.as_str();
     let name = key.split_once('.').map_or(key, |(_, name)| name);

@@ -73,7 +73,7 @@ pub(super) fn guess(survey: &Survey, exists: impl Fn(&str) -> bool) -> Vec<Serie
             series.steps.len()
         };
     }
-    let mut all = Vec::from_iter(all.into_values());
+    let mut all: Vec<_> = all.into_values().collect();
     let is = |series: &Series, words| has_word(name_of(&series.pattern), words);
     all.sort_by_key(|one| {
         (
@@ -93,8 +93,9 @@ pub(super) fn guess(survey: &Survey, exists: impl Fn(&str) -> bool) -> Vec<Serie
     let is_needed = |one: &Series| {
         is(one, "best") || one.pattern.ends_with(".ckpt") || (one.paths.len() == 1 && one.saves > 1)
     };
-    let mut chosen =
-        Vec::from_iter(all.filter(|one| !one.pattern.starts_with('/') && is_needed(one)));
+    let mut chosen: Vec<_> = all
+        .filter(|one| !one.pattern.starts_with('/') && is_needed(one))
+        .collect();
     // Such as the name of the newest checkpoint, or the number of its epoch.
     let is_state = |path: &str| {
         !has_word(name_of(path), "log logs history metrics results")
@@ -164,5 +165,8 @@ fn pattern_of(path: &str) -> String {
             None => name.to_owned(),
         }
     };
-    Vec::from_iter(path.split('/').map(generalise)).join("/")
+    path.split('/')
+        .map(generalise)
+        .collect::<Vec<_>>()
+        .join("/")
 }

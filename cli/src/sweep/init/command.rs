@@ -48,12 +48,12 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
         "running the command until it has evaluated and saved twice, for at most {}; Ctrl-C ends it sooner",
         text::seconds(limit.as_secs_f64())
     ));
-    let words = Vec::from_iter(
-        copy.launcher
-            .iter()
-            .cloned()
-            .chain(command.iter().map(OsString::from)),
-    );
+    let words: Vec<_> = copy
+        .launcher
+        .iter()
+        .cloned()
+        .chain(command.iter().map(OsString::from))
+        .collect();
     let observed = observe(&words, &scratch.path, limit, &mut signals).await;
     let (mut survey, status) =
         observed.map_err(|error| Error::invalid(format!("cannot run {}: {error}", command[0])))?;
@@ -81,12 +81,11 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
         page.todo(format!("the script has read {old}. If that file is from an earlier run, move it away and run init again"));
     }
     add_settings_of_files(&mut survey);
-    let source = String::from_iter(
-        command
-            .iter()
-            .filter(|word| word.ends_with(".py"))
-            .filter_map(|path| fs::read_to_string(path).ok()),
-    );
+    let source: String = command
+        .iter()
+        .filter(|word| word.ends_with(".py"))
+        .filter_map(|path| fs::read_to_string(path).ok())
+        .collect();
     let mut options = Options::guess(command, &survey, &source);
     let is_outside = saved
         .first()
@@ -224,11 +223,15 @@ impl Tail {
 
 /// A file counts if it has the learning rate. Others describe a model or a dataset.
 fn add_settings_of_files(survey: &mut Survey) {
-    let mut paths = Vec::from_iter(survey.read.iter().filter(|path| {
-        [".yaml", ".yml", ".json"]
-            .iter()
-            .any(|end| path.ends_with(end))
-    }));
+    let mut paths: Vec<_> = survey
+        .read
+        .iter()
+        .filter(|path| {
+            [".yaml", ".yml", ".json"]
+                .iter()
+                .any(|end| path.ends_with(end))
+        })
+        .collect();
     paths.sort_by_key(|path| (path.ends_with(".json"), path.len()));
     for path in paths.into_iter().take(SETTINGS_FILES_MAX) {
         let Ok(file) = ParameterFile::read(path.as_ref()) else {
@@ -319,12 +322,11 @@ fn describe_search(found: &[Metric], options: &Options, page: &mut Page) {
             &parameter.evidence,
         );
     }
-    let values = Vec::from_iter(
-        options
-            .parameters
-            .iter()
-            .map(|one| format!("{}: {}", quoted(&one.name), one.value)),
-    );
+    let values: Vec<_> = options
+        .parameters
+        .iter()
+        .map(|one| format!("{}: {}", quoted(&one.name), one.value))
+        .collect();
     page.seen(
         format!("  start: [{{ {} }}]", values.join(", ")),
         "the first trial has the present values",

@@ -55,13 +55,12 @@ impl ProjectCopy {
         {
             symlink(entry.path(), work.join(entry.file_name()))?;
         }
-        let sent = BTreeSet::from_iter(
-            walk(&root, scratch, true)
-                .filter(|(_, found)| found.is_file())
-                .map(|(path, _)| path),
-        );
+        let sent: BTreeSet<_> = walk(&root, scratch, true)
+            .filter(|(_, found)| found.is_file())
+            .map(|(path, _)| path)
+            .collect();
         // Python resolves the link of a script, and would then work beside the original. So sources come first.
-        let mut files = Vec::from_iter(&sizes);
+        let mut files: Vec<_> = sizes.iter().collect();
         files.sort_by_cached_key(|(path, bytes)| {
             (
                 path.extension().is_none_or(|end| end != "py"),
@@ -145,13 +144,12 @@ impl ProjectCopy {
 
     /// Writes `files`, if the script needs ignored ones.
     pub fn describe(&self, survey: &Survey, page: &mut Page) {
-        let read = BTreeSet::from_iter(
-            survey
-                .read
-                .iter()
-                .filter(|path| !(survey.written.contains_key(*path) && looks_like_weights(path)))
-                .map(Path::new),
-        );
+        let read: BTreeSet<_> = survey
+            .read
+            .iter()
+            .filter(|path| !(survey.written.contains_key(*path) && looks_like_weights(path)))
+            .map(Path::new)
+            .collect();
         let is_secret = |path: &Path| {
             path.ancestors().any(is_credentials)
                 || path
@@ -163,11 +161,10 @@ impl ProjectCopy {
             is_secret(path)
                 || (!read.contains(path.as_path()) && looks_like_weights(&path.to_string_lossy()))
         });
-        let mixed = BTreeSet::from_iter(
-            private
-                .flat_map(|path| path.ancestors().skip(1))
-                .chain([Path::new("")]),
-        );
+        let mixed: BTreeSet<_> = private
+            .flat_map(|path| path.ancestors().skip(1))
+            .chain([Path::new("")])
+            .collect();
         let mut entries = BTreeSet::new();
         for path in read
             .iter()

@@ -71,7 +71,7 @@ impl Metric {
 
     /// The different values, if they count up like epochs or steps.
     fn counted(&self) -> Option<Vec<f64>> {
-        let mut values = Vec::from_iter(self.found.iter().map(|(_, value)| *value));
+        let mut values: Vec<_> = self.found.iter().map(|(_, value)| *value).collect();
         values.dedup();
         (values.len() > 1 && values.is_sorted()).then_some(values)
     }
@@ -90,13 +90,12 @@ pub(super) fn guess(survey: &Survey, saves: usize) -> Vec<Metric> {
             ..Metric::default()
         });
     let printed = printed(survey);
-    let mut ranked = Vec::from_iter(
-        logged
-            .chain(printed.iter().cloned())
-            .filter(|one| one.rank().is_some()),
-    );
+    let mut ranked: Vec<_> = logged
+        .chain(printed.iter().cloned())
+        .filter(|one| one.rank().is_some())
+        .collect();
     ranked.sort_by_cached_key(|one| std::cmp::Reverse(one.rank()));
-    let mut chosen = Vec::from_iter(ranked.first().cloned());
+    let mut chosen: Vec<_> = ranked.first().cloned().into_iter().collect();
     let Some(objective) = ranked.first().filter(|one| one.channel.is_empty()) else {
         return chosen;
     };
@@ -159,7 +158,11 @@ fn printed(survey: &Survey) -> Vec<Metric> {
                 .split(|c: char| !c.is_alphanumeric())
                 .filter(|word| !word.is_empty());
             let new = || Metric {
-                name: Vec::from_iter(name).join("_").to_lowercase(),
+                name: name
+                    .into_iter()
+                    .collect::<Vec<_>>()
+                    .join("_")
+                    .to_lowercase(),
                 pattern: pattern.clone(),
                 evidence: line.clone(),
                 ..Metric::default()
@@ -193,7 +196,10 @@ fn labelled(line: &str) -> impl Iterator<Item = (String, String, f64)> {
             .or_else(|| earlier().find(|word| word.len() >= 4))
             .filter(|_| !has_word(label, "epoch"));
         let between = escape(&found[2]);
-        let between = Vec::from_iter(format!("^{between}$").split_whitespace()).join(r"\s*");
+        let between = format!("^{between}$")
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(r"\s*");
         let between = between[1..between.len() - 1].trim_end_matches(r"\s*");
         let space = if between.is_empty() { r"\s+" } else { r"\s*" };
         let mean = if found.get(4).is_some() {
@@ -222,8 +228,8 @@ fn labelled(line: &str) -> impl Iterator<Item = (String, String, f64)> {
 
 /// The same for a row of numbers below a row of names.
 fn cells(above: &str, line: &str) -> Vec<(String, String, f64)> {
-    let names = Vec::from_iter(above.split_whitespace());
-    let cells = Vec::from_iter(line.split_whitespace());
+    let names: Vec<_> = above.split_whitespace().collect();
+    let cells: Vec<_> = line.split_whitespace().collect();
     let is_name = |name: &&&str| name.starts_with(char::is_alphabetic);
     let width = names.iter().take_while(is_name).count().min(cells.len());
     if width < 3
@@ -249,5 +255,5 @@ fn cells(above: &str, line: &str) -> Vec<(String, String, f64)> {
             cells[column].split('/').next()?.parse().ok()?,
         ))
     };
-    Vec::from_iter((0..width).filter_map(cell))
+    (0..width).filter_map(cell).collect()
 }

@@ -37,7 +37,7 @@ impl Options {
     /// `source`: the text of the script.
     pub fn guess(command: &[String], survey: &Survey, source: &str) -> Options {
         let mut options = Options {
-            words: Vec::from_iter(command.iter().map(|word| escape(word))),
+            words: command.iter().map(|word| escape(word)).collect(),
             resume: Vec::new(),
             parameters: Vec::new(),
             file: None,
@@ -215,7 +215,12 @@ impl Options {
         };
         format!(
             "[{}]",
-            Vec::from_iter(self.words.iter().map(|word| quoted(word)).chain(resume)).join(", ")
+            self.words
+                .iter()
+                .map(|word| quoted(word))
+                .chain(resume)
+                .collect::<Vec<_>>()
+                .join(", ")
         )
     }
 }

@@ -30,7 +30,7 @@ impl Page {
 
     /// A line, with what it follows from.
     pub fn seen(&mut self, line: impl AsRef<str>, evidence: &str) {
-        let evidence = Vec::from_iter(evidence.split_whitespace()).join(" ");
+        let evidence = evidence.split_whitespace().collect::<Vec<_>>().join(" ");
         self.line(format!(
             "{}  # {}",
             line.as_ref(),
@@ -91,17 +91,20 @@ pub(super) fn quoted(text: &str) -> String {
 pub(super) fn list(items: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     format!(
         "[{}]",
-        Vec::from_iter(items.into_iter().map(|item| quoted(item.as_ref()))).join(", ")
+        items
+            .into_iter()
+            .map(|item| quoted(item.as_ref()))
+            .collect::<Vec<_>>()
+            .join(", ")
     )
 }
 
 /// The parts of a name, in lower case and without digits.
 pub(super) fn words(name: &str) -> Vec<String> {
-    Vec::from_iter(
-        name.split(|c: char| !c.is_alphabetic())
-            .filter(|word| !word.is_empty())
-            .map(str::to_lowercase),
-    )
+    name.split(|c: char| !c.is_alphabetic())
+        .filter(|word| !word.is_empty())
+        .map(str::to_lowercase)
+        .collect()
 }
 
 /// `wanted`: words with spaces between them.

@@ -90,12 +90,11 @@ impl Survey {
                 .unwrap_or_default(),
         );
         let mut parts = last.split("\u{1b}[");
-        let plain = String::from_iter(
-            parts
-                .next()
-                .into_iter()
-                .chain(parts.filter_map(|part| Some(part.split_once('m')?.1))),
-        );
+        let plain: String = parts
+            .next()
+            .into_iter()
+            .chain(parts.filter_map(|part| Some(part.split_once('m')?.1)))
+            .collect();
         if !plain.trim().is_empty() {
             self.lines
                 .drain(..self.lines.len().saturating_sub(LINES_MAX));

@@ -41,18 +41,17 @@ pub(super) fn convert(path: &Path) -> Result<Page, Error> {
     if !keys.contains_key("program") && !keys.contains_key("command") {
         page.todo("the file names no program: correct command");
     }
-    let ranges = Vec::from_iter(
-        parameters
-            .iter()
-            .map(|(name, settings)| (name, range_of(settings))),
-    );
+    let ranges: Vec<_> = parameters
+        .iter()
+        .map(|(name, settings)| (name, range_of(settings)))
+        .collect();
     let is_switch = |name: &&String| {
         values_of(&parameters[*name]).is_some_and(|values| values.iter().all(Value::is_boolean))
     };
     let command = command_of(
         &sweep["command"],
         program,
-        &Vec::from_iter(parameters.keys().filter(is_switch)),
+        &parameters.keys().filter(is_switch).collect::<Vec<_>>(),
         &mut page,
     );
     page.line(format!("command: {}\nmetrics: wandb", list(command)));
@@ -132,14 +131,14 @@ fn command_of(
         let spelt = switches
             .iter()
             .map(|name| format!("{prefix}{name}={{{name}?True:False}}"));
-        Vec::from_iter(spelt.chain([format!("{prefix}{{*}}")]))
+        spelt.chain([format!("{prefix}{{*}}")]).collect::<Vec<_>>()
     };
     let words = written.as_array().unwrap_or(&usual).iter().map(|word| {
         word.as_str()
             .map_or_else(|| word.to_string(), str::to_owned)
     });
-    Vec::from_iter(words.flat_map(|word| {
-        match word.as_str() {
+    words
+        .flat_map(|word| match word.as_str() {
             "${env}" => Vec::new(),
             "${interpreter}" => vec!["python3".to_owned()],
             "${program}" => vec![job::escape(program)],
@@ -147,20 +146,20 @@ fn command_of(
             "${args_no_hyphens}" => all(""),
             "${args_append_hydra}" => all("+"),
             "${args_override_hydra}" => all("++"),
-            "${args_no_boolean_flags}" => Vec::from_iter(
-                switches
-                    .iter()
-                    .map(|name| format!("{{{name}?--{name}}}"))
-                    .chain(["--{*}".to_owned()]),
-            ),
+            "${args_no_boolean_flags}" => switches
+                .iter()
+                .map(|name| format!("{{{name}?--{name}}}"))
+                .chain(["--{*}".to_owned()])
+                .collect::<Vec<_>>(),
             _ => {
                 if word.contains("${") {
                     page.todo(format!("{word} in command is not converted"));
                 }
                 vec![job::escape(&word)]
             }
-        }
-    }))
+        })
+        .into_iter()
+        .collect()
 }
 
 fn values_of(settings: &Value) -> Option<Vec<Value>> {

@@ -182,7 +182,7 @@ pub(super) fn judge(
             parameters,
         ),
     ];
-    Vec::from_iter(all.map(|(name, title, finding)| {
+    all.map(|(name, title, finding)| {
         let (passed, seen, remedy) = match finding {
             Passed(seen) => (Some(true), seen, None),
             Failed(seen, remedy) => (Some(false), seen, Some(remedy)),
@@ -195,7 +195,9 @@ pub(super) fn judge(
             seen,
             remedy,
         }
-    }))
+    })
+    .into_iter()
+    .collect()
 }
 
 fn continues(first: &Start, second: &Start) -> Finding {

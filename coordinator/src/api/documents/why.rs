@@ -81,7 +81,11 @@ pub(super) async fn waiting_reasons(
     let read = context.app.read(move |view| {
         let cluster = view.cluster;
         let mut sweeps: Vec<&Sweep> = match name.map(|name| select::sweep(cluster, &name)) {
-            Some(id) => Vec::from_iter(id.ok().and_then(|id| cluster.sweep(id))),
+            Some(id) => id
+                .ok()
+                .and_then(|id| cluster.sweep(id))
+                .into_iter()
+                .collect::<Vec<_>>(),
             None => cluster.sweeps().collect(),
         };
         sweeps.retain(|sweep| sweep.state == SweepState::Running);

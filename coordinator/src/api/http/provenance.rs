@@ -240,7 +240,7 @@ async fn repeat(
         origin,
     };
     let notices = Notices {
-        warnings: Vec::from_iter(repeat::warning(sweep, trial)),
+        warnings: repeat::warning(sweep, trial).into_iter().collect(),
         notes: Vec::new(),
     };
     let sweep = commands::submit(&context, request)

@@ -162,7 +162,13 @@ pub(crate) async fn restore_store(
         done += 1;
         progress("copying files to the store", done, total);
     };
-    in_parallel(Vec::from_iter(needed), COPIES_MAX, copy, count).await?;
+    in_parallel(
+        needed.into_iter().collect::<Vec<_>>(),
+        COPIES_MAX,
+        copy,
+        count,
+    )
+    .await?;
     record.write(data)?;
     if let Source::Disk { blobs, files } = source {
         for local in [blobs, files] {

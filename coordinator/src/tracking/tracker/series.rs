@@ -71,11 +71,11 @@ impl Series {
     /// # Errors
     /// [`StoreError::Damaged`] with the file name.
     pub(crate) fn logs(self, range: &LogRange) -> Result<Vec<LogEntry>, StoreError> {
-        let segments = Vec::from_iter(
-            self.trial
-                .iter()
-                .flat_map(|trial| self.segments.iter().map(|segment| (segment, *trial))),
-        );
+        let segments: Vec<_> = self
+            .trial
+            .iter()
+            .flat_map(|trial| self.segments.iter().map(|segment| (segment, *trial)))
+            .collect();
         let sealed = segments
             .iter()
             .map(|(segment, trial)| segment.log_lines(*trial));
@@ -89,7 +89,7 @@ impl Series {
                 *total += count;
                 (attempt, *total - count..*total)
             };
-            places.push(Vec::from_iter(counts?.into_iter().map(place)));
+            places.push(counts?.into_iter().map(place).collect::<Vec<_>>());
         }
         let wanted = range.select(totals);
         let mut entries = Vec::new();
@@ -147,14 +147,13 @@ mod tests {
             ..Series::default()
         };
         let lines = |range| {
-            Vec::from_iter(
-                series
-                    .clone()
-                    .logs(&range)
-                    .unwrap()
-                    .iter()
-                    .map(|l| (l.attempt.0, l.number)),
-            )
+            series
+                .clone()
+                .logs(&range)
+                .unwrap()
+                .iter()
+                .map(|l| (l.attempt.0, l.number))
+                .collect::<Vec<_>>()
         };
         assert_eq!(lines(LogRange::From(0)), [(1, 1), (1, 2), (2, 1), (2, 2)]);
         assert_eq!(lines(LogRange::From(3)), [(2, 2)]);

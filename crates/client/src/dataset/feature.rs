@@ -72,7 +72,7 @@ impl View {
 
     /// The settings in its file that are invalid, or do not go together.
     pub fn broken_rules(&self) -> Vec<BrokenRule> {
-        let mut broken = Vec::from_iter(name::broken_rule(&self.name));
+        let mut broken: Vec<_> = name::broken_rule(&self.name).into_iter().collect();
         if let Some(Err(message)) = self.ttl.as_deref().map(crate::text::parse_duration) {
             broken.push(BrokenRule::at("ttl", message));
         }

@@ -58,9 +58,9 @@ pub fn advice(file: &SpecFile, has_own_workers: bool) -> Vec<String> {
         .flatten()
         .flatten()
         .map(|entry| entry.file_name().into());
-    let mut paths = BTreeSet::<std::path::PathBuf>::from_iter(
-        top.filter(|name: &std::path::PathBuf| files.is_listed(name)),
-    );
+    let mut paths: BTreeSet<std::path::PathBuf> = top
+        .filter(|name: &std::path::PathBuf| files.is_listed(name))
+        .collect();
     paths.extend(
         files
             .iter()

@@ -156,24 +156,23 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
     let (Some(program), Ok(files)) = (&file.spec.program, file.program_files()) else {
         return Vec::new();
     };
-    let mut warnings = Vec::from_iter(file.environment.iter().map(|folder| {
+    let mut warnings: Vec<_> = file.environment.iter().map(|folder| {
         format!(
             "the virtual environment {} is not uploaded, so workers need it at this path; for other machines, install the packages with setup:",
             folder.display()
         )
-    }));
+    }).collect();
     let is_file = |value: &str| value.starts_with('/') && Path::new(value).exists();
     warnings.extend(secret_warnings(&with_shell(program).0, is_file));
     if program.here.is_some() {
         return warnings;
     }
     if let Some(first) = files.private().first() {
-        let names = Vec::from_iter(
-            files
-                .private()
-                .iter()
-                .map(|path| path.display().to_string()),
-        );
+        let names: Vec<_> = files
+            .private()
+            .iter()
+            .map(|path| path.display().to_string())
+            .collect();
         warnings.push(format!(
             "not uploaded, because all who may read the sweep could download credentials in them: {}. Use secrets for a token, or name \
              what the program needs, as in files: [., {}]",

@@ -193,7 +193,9 @@ fn note_conversions(client: &Client, dataset: &DatasetManifest) {
         }
     };
     let columns = dataset.columns.iter().filter(is_converted);
-    let columns = Vec::from_iter(columns.map(|column| (column.name.as_str(), column.kind)));
+    let columns: Vec<_> = columns
+        .map(|column| (column.name.as_str(), column.kind))
+        .collect();
     let note = bonfire_data::conversion_note(&columns);
     client.reporter.notices(note.as_slice());
 }
@@ -232,7 +234,9 @@ async fn fit_gpus(client: &Client, spec: &mut Spec) -> Result<(), Error> {
         return Ok(());
     }
     let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
-    let mut notes = Vec::from_iter(bonfire_domain::admit::fit::mixed_models(spec, &fleet));
+    let mut notes: Vec<_> = bonfire_domain::admit::fit::mixed_models(spec, &fleet)
+        .into_iter()
+        .collect();
     let is_known = fleet.settings.iter().any(|s| s == settings::GPU_IN_PERCENT);
     if spec.resources.gpu_in_percent && !is_known {
         spec.resources.gpu_in_percent = false;

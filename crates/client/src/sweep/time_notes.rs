@@ -65,7 +65,7 @@ impl Times<'_> {
                 && column.nulls <= self.rows / EMPTY_ONE_IN
                 && column.distinct.is_none_or(|distinct| distinct > 2)
         };
-        let mut dates = Vec::from_iter(features.iter().copied().filter(has_dates));
+        let mut dates: Vec<_> = features.iter().copied().filter(has_dates).collect();
         // Other dates, such as that of a birth or of the end of a contract, mostly have gaps or are further apart.
         let span = |column: &Column| {
             self.days(column)
@@ -80,7 +80,10 @@ impl Times<'_> {
             remarks += " First fill in or remove the rows without a date.";
         }
         if !others.is_empty() {
-            let names = Vec::from_iter(others.iter().map(|other| format!("{:?}", other.name)));
+            let names: Vec<_> = others
+                .iter()
+                .map(|other| format!("{:?}", other.name))
+                .collect();
             remarks += &format!(
                 " If {} tells when a row was made, use that instead.",
                 names.join(" or ")
@@ -138,7 +141,13 @@ impl Times<'_> {
         if written.features.contains(name) || Patterns::new(&written.drop).matches(name) {
             return None;
         }
-        let list = |names: &[String]| Vec::from_iter(names.iter().map(|n| quoted(n))).join(", ");
+        let list = |names: &[String]| {
+            names
+                .iter()
+                .map(|n| quoted(n))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         let others = if written.features.is_empty() {
             quoted("*")
         } else {

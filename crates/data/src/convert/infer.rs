@@ -112,7 +112,7 @@ impl SchemaInference {
             let (format, is_ambiguous) = column.dates.choose(None)?;
             format.is_day_first().filter(|_| !is_ambiguous)
         });
-        let orders = BTreeSet::from_iter(orders);
+        let orders: BTreeSet<_> = orders.into_iter().collect();
         let has_zone = |(_, c): &(&String, &ColumnProfile)| c.dates.has_zone && c.dates.others == 0;
         let zoned = self.names.iter().zip(&self.columns).filter(has_zone);
         Reading {
@@ -176,7 +176,9 @@ impl SchemaInference {
             let all = plans.iter().zip(&self.types);
             let altered =
                 all.filter(|(plan, types)| !plan.is_encoded() && types.are_altered_as(plan.kind));
-            let altered = Vec::from_iter(altered.map(|(plan, _)| (plan.name.as_str(), plan.kind)));
+            let altered: Vec<_> = altered
+                .map(|(plan, _)| (plan.name.as_str(), plan.kind))
+                .collect();
             if let Some(text) = conversion_note(&altered) {
                 source.log().note_first(Notice::source(text));
             }

@@ -162,7 +162,7 @@ mod tests {
         ] {
             let training = Reading {
                 day_first,
-                offsets: Vec::from_iter(has_offsets.then(|| "at".to_owned())),
+                offsets: has_offsets.then(|| "at".to_owned()).into_iter().collect(),
                 ..Reading::default()
             };
             let notes = column(&[text]).notes("at", &training, false).concat();

@@ -139,7 +139,7 @@ impl Source for Folder {
             "left out: {}, such as {first:?}; sockets, pipes and devices have no content",
             counted(count, "special file")
         );
-        Ok(Vec::from_iter((count > 0).then_some(note)))
+        Ok((count > 0).then_some(note).into_iter().collect::<Vec<_>>())
     }
 
     fn find(&self, path: &str) -> Result<Option<Listed>, DataError> {

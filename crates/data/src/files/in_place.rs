@@ -74,7 +74,7 @@ pub(super) fn describe(source: &dyn Source, file: &Listed) -> Result<(Entry, u64
     ));
     let entry = Entry {
         file: stored,
-        packs: Vec::from_iter((file.bytes > 0).then_some(pack)),
+        packs: (file.bytes > 0).then_some(pack).into_iter().collect(),
         digest: pack.blob.digest,
         stamp: file.stamp,
     };

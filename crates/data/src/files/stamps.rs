@@ -30,7 +30,10 @@ impl Stamps {
         let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         Stamps {
-            images: Vec::from_iter(String::from_utf8_lossy(&mounts).lines().filter_map(image)),
+            images: String::from_utf8_lossy(&mounts)
+                .lines()
+                .filter_map(image)
+                .collect(),
             salt: stamp(&now.as_nanos().to_le_bytes()),
         }
     }
@@ -89,7 +92,7 @@ mod tests {
             "41 30 7:3 / /mnt/a ro,relatime shared:9 - squashfs /dev/loop3 ro",
             "42 30 0:300 / /mnt/b ro - fuse.squashfuse_ll squashfuse_ll ro",
         ];
-        let images = Vec::from_iter(mounts.into_iter().filter_map(image));
+        let images: Vec<_> = mounts.into_iter().filter_map(image).collect();
         assert_eq!(images, [0x703, 0x10_002c]);
         let stamps = Stamps { images, salt: 5 };
         let recently = 1_700_000_000;

@@ -91,7 +91,10 @@ impl World {
             source,
             store: self,
             is_in_place: false,
-            versions: &Vec::from_iter(earlier.map(|earlier| tree(earlier).clone())),
+            versions: &earlier
+                .map(|earlier| tree(earlier).clone())
+                .into_iter()
+                .collect::<Vec<_>>(),
             journals,
             journal: &self.journal(self.imports.fetch_add(1, Ordering::Relaxed)),
             scratch: self.folder.path(),

@@ -116,7 +116,11 @@ fn read_sample(
         }
     }
     reservoir.shrink()?;
-    let mut block = Vec::from_iter(reservoir.chunks.into_iter().map(|(chunk, _)| chunk));
+    let mut block: Vec<_> = reservoir
+        .chunks
+        .into_iter()
+        .map(|(chunk, _)| chunk)
+        .collect();
     let mut schema = infer_from_block(reader, &mut block)?.finish(reader, options)?;
     schema.images = Images::Unread;
     let batch = schema.convert(block, Some(reader.log()))?;
@@ -227,7 +231,7 @@ mod tests {
         check(&one, u64::MAX, true);
         check(&one, 100_000, true);
         let part = |i: u64| (format!("{i:03}.csv"), csv(1_000 * i..1_000 * (i + 1)));
-        check(&Vec::from_iter((0..100).map(part)), 100_000, true);
+        check(&(0..100).map(part).collect::<Vec<_>>(), 100_000, true);
         let objects = text("", 0..ALL, |n| format!("{{\"n\": {n}, \"w\": \"a\"}}"));
         check(&[("a.jsonl".to_owned(), objects)], 100_000, true);
     }

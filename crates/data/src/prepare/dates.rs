@@ -126,6 +126,10 @@ mod tests {
             seen.add(3_600.0 * f64::from(row * step_hours));
         }
         let inputs = seen.inputs(for_trees);
-        Vec::from_iter(inputs.iter().map(|input| input.part.name())).join(" ")
+        inputs
+            .iter()
+            .map(|input| input.part.name())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }

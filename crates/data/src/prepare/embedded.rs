@@ -43,7 +43,7 @@ impl Job<'_> {
         }
         let stored = self.features.get(source);
         let bytes = stored.and_then(|stored| stored.train_input(first + row as u64));
-        let features = Vec::from_iter(floats(bytes.ok_or("has no features")?));
+        let features: Vec<_> = floats(bytes.ok_or("has no features")?).collect();
         check_finite(&features)?;
         Ok(Some(features))
     }
@@ -90,7 +90,7 @@ impl FeatureSums {
             return Err(problem("is empty in all training rows; remove it"));
         }
         let rows = self.filled as f64;
-        let centre = Vec::from_iter(self.sums.iter().map(|sum| sum / rows));
+        let centre: Vec<_> = self.sums.iter().map(|sum| sum / rows).collect();
         let variance = self.squares / rows - centre.iter().map(|x| x * x).sum::<f64>();
         let variance = variance / centre.len() as f64;
         let empty = self.empty as f64 / (self.empty + self.filled) as f64;

@@ -259,7 +259,7 @@ impl Numbers {
 
 /// The categories that trees keep.
 fn most_frequent(counts: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
-    let mut counts = Vec::from_iter(counts);
+    let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, rows)| std::cmp::Reverse(*rows));
     let mut bytes = 0;
     let fits = |(name, _): &(String, u64)| {

@@ -28,8 +28,8 @@ pub(super) fn parts(
 ) -> Result<ValueMap<RowPart>, DataError> {
     let refused = |problem| DataError::request(format!("split: column {column}: {problem}"));
     // Sorted, because the random choice depends on the order of the groups.
-    let numbers = BTreeMap::from_iter(counts.numbers);
-    let texts = BTreeMap::from_iter(counts.texts);
+    let numbers: BTreeMap<_, _> = counts.numbers.into_iter().collect();
+    let texts: BTreeMap<_, _> = counts.texts.into_iter().collect();
     // Values with the same key are the same group or time, and keys sort by time.
     let keys: Vec<u64> = match split.by {
         SplitBy::Time => {

@@ -105,7 +105,7 @@ impl<'a> Images<'a> {
             ..share.dataset.clone()
         };
         let rows = share.files.iter().map(|file| file.rows).sum();
-        let columns = Vec::from_iter(0..dataset.columns.len());
+        let columns: Vec<_> = (0..dataset.columns.len()).collect();
         let mut blocks = BlockReader::new(&dataset, blob, &columns);
         let mut pixels = PartWriter::new(self.image_bytes as u32);
         let mut copy_blob = out.begin()?;
@@ -251,7 +251,7 @@ impl<'a> Images<'a> {
             // What follows the number in each row: its target, and perhaps its weight.
             let mut numbers = Vec::new();
             let mut ends = Vec::new();
-            part.read(&Vec::from_iter(rows.clone()), &mut |row| {
+            part.read(&rows.clone().collect::<Vec<_>>(), &mut |row| {
                 let (number, end) = row.split_first_chunk().ok_or_else(invalid)?;
                 numbers.push(u64::from_le_bytes(*number));
                 ends.push(end.to_vec());

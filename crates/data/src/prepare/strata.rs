@@ -33,13 +33,13 @@ pub(super) fn stratify(
     // Sorted, because the random choice depends on the order of the groups.
     let mut indices = ValueMap::default();
     let mut free = Vec::new();
-    for (bits, part) in BTreeMap::from_iter(&mut parts.numbers) {
+    for (bits, part) in parts.numbers.iter_mut().collect::<BTreeMap<_, _>>() {
         if *part != RowPart::Test {
             indices.numbers.insert(*bits, free.len());
             free.push(part);
         }
     }
-    for (text, part) in BTreeMap::from_iter(&mut parts.texts) {
+    for (text, part) in parts.texts.iter_mut().collect::<BTreeMap<_, _>>() {
         if *part != RowPart::Test {
             indices.texts.insert(text.clone(), free.len());
             free.push(part);

@@ -141,7 +141,7 @@ pub(crate) fn find_files(
             |f| Format::of(f).is_some(),
         );
         let mut images = found;
-        let mut found = Vec::from_iter(images.extract_if(.., |file| !is_image(file)));
+        let mut found: Vec<_> = images.extract_if(.., |file| !is_image(file)).collect();
         let is_text = |f: &PathBuf| matches!(extension(f).as_deref(), Some("txt" | "json"));
         let prefers_images = needs_images && images.len() >= found.len();
         if !images.is_empty()

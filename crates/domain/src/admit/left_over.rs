@@ -100,7 +100,10 @@ fn matches(pattern: &[&str], names: &[&str]) -> bool {
 
 fn listing(paths: &BTreeSet<PathBuf>) -> Option<String> {
     let names = paths.iter().take(NAMED_MAX);
-    let mut text = Vec::from_iter(names.map(|path| path.display().to_string())).join(", ");
+    let mut text = names
+        .map(|path| path.display().to_string())
+        .collect::<Vec<_>>()
+        .join(", ");
     if paths.len() > NAMED_MAX {
         text += &format!(" and {} more", paths.len() - NAMED_MAX);
     }

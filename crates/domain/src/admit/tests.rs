@@ -68,7 +68,7 @@ fn check_with(workers: &Workers, stage: &Stage, settings: &[&str], expected: Exp
             assert_eq!(admitted.spec != spec, matches!(stage, Stage::Written));
         }
         (Err(problems), Err(parts)) => {
-            let lines = Vec::from_iter(problems.iter().map(ToString::to_string));
+            let lines: Vec<_> = problems.iter().map(ToString::to_string).collect();
             assert_parts(&lines, parts);
         }
         (found, _) => panic!("{settings:?}: {found:?}"),

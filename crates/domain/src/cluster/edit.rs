@@ -58,10 +58,13 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
             "its trials are the servers of a deployment: change that with bonfire apply".to_owned(),
         );
     }
-    let edit = sweep
-        .spec
-        .edit(overrides)
-        .map_err(|problems| Vec::from_iter(problems.iter().map(ToString::to_string)).join("\n"))?;
+    let edit = sweep.spec.edit(overrides).map_err(|problems| {
+        problems
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("\n")
+    })?;
     let Edit {
         mut spec,
         next,
@@ -103,7 +106,10 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
             .retain(|point| find(point).is_none() && !is_next(point));
         changes.extend(next.iter().map(|point| {
             let values = point.iter().map(|(name, value)| format!("{name}={value}"));
-            format!("the next trial to {}", Vec::from_iter(values).join(" "))
+            format!(
+                "the next trial to {}",
+                values.into_iter().collect::<Vec<_>>().join(" ")
+            )
         }));
         search.start.splice(..0, next);
     }

@@ -138,7 +138,7 @@ impl Cluster {
                 .filter_map(|(_, id)| self.current(id)?.history.last());
             Some((worker.id(), records.map(|record| record.started).max()?))
         };
-        for (worker, at) in Vec::from_iter(self.workers().filter_map(newest)) {
+        for (worker, at) in self.workers().filter_map(newest).collect::<Vec<_>>() {
             self.meter(worker, at);
         }
     }

@@ -298,9 +298,11 @@ impl Cluster {
                 metrics,
                 at,
             } => self.tell(id, report, metrics, at),
-            Command::ReleaseSlot { worker, id, .. } => {
-                Ok(Vec::from_iter(self.fleet.release_slot(worker, id)))
-            }
+            Command::ReleaseSlot { worker, id, .. } => Ok(self
+                .fleet
+                .release_slot(worker, id)
+                .into_iter()
+                .collect::<Vec<_>>()),
             Command::Deliver { delivery, at } => self.deliver(*delivery, at),
             Command::AddArtifact {
                 trial,

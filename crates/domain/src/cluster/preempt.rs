@@ -33,9 +33,10 @@ impl Cluster {
             .steering
             .preempted
             .insert(number, Preemption { attempt, by });
-        Ok(Vec::from_iter(
-            sweep.stop_attempt(number, StopRequest::Yield),
-        ))
+        Ok(sweep
+            .stop_attempt(number, StopRequest::Yield)
+            .into_iter()
+            .collect::<Vec<_>>())
     }
 }
 

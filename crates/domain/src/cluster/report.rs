@@ -69,14 +69,18 @@ impl Cluster {
                 metrics,
                 steps,
             } => {
-                let mut effects = Vec::from_iter(self.discard_evaluations(id, &steps, step));
+                let mut effects: Vec<_> = self
+                    .discard_evaluations(id, &steps, step)
+                    .into_iter()
+                    .collect();
                 let observation = observation(step, epoch, value);
                 effects.extend(self.add_evaluation(id, observation, &metrics, at));
                 effects
             }
-            WorkerEvent::Withdrawn { id, step, .. } => {
-                Vec::from_iter(self.discard_evaluations(id, &(step..=step), step))
-            }
+            WorkerEvent::Withdrawn { id, step, .. } => self
+                .discard_evaluations(id, &(step..=step), step)
+                .into_iter()
+                .collect::<Vec<_>>(),
             WorkerEvent::KeptLarge {
                 id,
                 files,

@@ -116,9 +116,9 @@ impl Cluster {
         newer.extend(section(OWNERS, &self.underivable_owners()));
         newer.extend(section(
             DATASET_OWNERS,
-            &Vec::from_iter(&self.library.owners),
+            &self.library.owners.iter().collect::<Vec<_>>(),
         ));
-        let updated = Vec::from_iter(&self.library.updated);
+        let updated: Vec<_> = self.library.updated.iter().collect();
         newer.extend(section(DATASET_TIMES, &updated));
         newer.extend(section(CLOSURES, self.closures()));
         newer.extend(section(ATTEMPT_NOTES, &self.attempt_notes()));

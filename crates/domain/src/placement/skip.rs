@@ -47,7 +47,7 @@ pub enum Skip {
     #[error("no worker has the model {name:?}")]
     NoWorkerWithModel { name: String },
     /// Each worker lacks one of these, although others may have it.
-    #[error("no worker has all of these: {}", Vec::from_iter(needs.iter().cloned()).join("; "))]
+    #[error("no worker has all of these: {}", needs.iter().cloned().collect::<Vec<_>>().join("; "))]
     NoWorkerWithAll { needs: BTreeSet<String> },
     #[error("no worker was built with LibTorch (train.engine: torch)")]
     NoWorkerWithTorch,

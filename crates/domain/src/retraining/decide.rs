@@ -192,8 +192,13 @@ fn job_spec(retraining: &Retraining, job: Job, now: &Situation<'_>) -> Result<Sp
         "retry": { "attempts": 3, "lost": 1_000 },
         "tracking": { "tags": { JOB_TAG: name } },
     });
-    let mut spec = check(spec.to_string().as_bytes(), &[])
-        .map_err(|problems| Vec::from_iter(problems.iter().map(ToString::to_string)).join("; "))?;
+    let mut spec = check(spec.to_string().as_bytes(), &[]).map_err(|problems| {
+        problems
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("; ")
+    })?;
     // The workers that may train the model also have the binary of a custom one.
     spec.resources.labels = now.stored_spec()?.resources.labels;
     Ok(spec)

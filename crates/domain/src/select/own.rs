@@ -139,7 +139,7 @@ mod tests {
         }
         let decoded = Cluster::decode(&cluster.encode()).unwrap();
         assert_eq!(decoded, cluster);
-        let owners = Vec::from_iter(decoded.sweeps().map(Sweep::owner));
+        let owners: Vec<_> = decoded.sweeps().map(Sweep::owner).collect();
         assert_eq!(owners, [Some("ann"), None]);
     }
 }

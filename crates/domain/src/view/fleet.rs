@@ -118,7 +118,10 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
         WorkerDocument {
             used: crate::placement::used_slots(cluster, w) as u32,
             running,
-            set_aside: Vec::from_iter(holds.iter().map(|hold| HoldDocument::of(cluster, hold))),
+            set_aside: holds
+                .iter()
+                .map(|hold| HoldDocument::of(cluster, hold))
+                .collect(),
             unsaved: unsaved(cluster, w, status.map_or(&[], |status| &status.uploading)),
             lacks: lacks.map(str::to_owned).collect(),
             gpus: status.map(|status| status.gpus.clone()).unwrap_or_default(),

@@ -105,7 +105,10 @@ pub fn queue(
             places.any(|(.., place)| place.devices(&worker.info).contains(&device))
         };
         let devices = worker.info.slots.iter().map(|slot| slot.device.as_str());
-        let gpus = BTreeSet::from_iter(devices.filter(|device| *device != "cpu")).into_iter();
+        let gpus = devices
+            .filter(|device| *device != "cpu")
+            .collect::<BTreeSet<_>>()
+            .into_iter();
         gpus.filter(|gpu| is_open(gpu) || is_used(gpu)).count() as u32
     };
     let used = users.values().fold(0.0, |sum, gpus| sum + gpus.now);
@@ -114,12 +117,15 @@ pub fn queue(
         gpus_used: (used * 100.0).round() / 100.0,
         running,
         waiting,
-        users: Vec::from_iter(users.into_iter().map(|(user, gpus)| UserEntry {
-            gpus: gpus.now,
-            gpus_max: leader.gpu_limit(user.as_deref()),
-            gpu_hours: gpus.hours,
-            user,
-        })),
+        users: users
+            .into_iter()
+            .map(|(user, gpus)| UserEntry {
+                gpus: gpus.now,
+                gpus_max: leader.gpu_limit(user.as_deref()),
+                gpu_hours: gpus.hours,
+                user,
+            })
+            .collect(),
     }
 }
 
@@ -135,7 +141,11 @@ fn running(cluster: &Cluster, worker: &WorkerState, wall: WallMs) -> Vec<Running
             trial: sweep.label_of(id.trial.number),
             owner: sweep.owner().map(str::to_owned),
             worker: worker.info.name.clone(),
-            devices: Vec::from_iter(place.devices(&worker.info).into_iter().map(str::to_owned)),
+            devices: place
+                .devices(&worker.info)
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
             gpus: gpus(sweep, 1),
             priority: sweep.spec.resources.priority,
             seconds: ms as f64 / 1e3,
@@ -179,7 +189,11 @@ fn waiting(
             submitted: time_text(sweep.started),
             command: super::job_command(&sweep.spec),
             reason: reason.trim_start_matches("waits: ").to_owned(),
-            kept: Vec::from_iter(kept.remove(&sweep.id).unwrap_or_default()),
+            kept: kept
+                .remove(&sweep.id)
+                .unwrap_or_default()
+                .into_iter()
+                .collect(),
         });
     entries.collect()
 }

@@ -90,7 +90,11 @@ fn the_best_mean_wins_and_a_clear_loser_gets_two_seeds() {
             ("story/0", 4, false),
             ("story/2", 2, true),
         ];
-        assert_eq!(Vec::from_iter(seeds), expected, "{scheduler}");
+        assert_eq!(
+            seeds.into_iter().collect::<Vec<_>>(),
+            expected,
+            "{scheduler}"
+        );
         assert!(confirmation.complete && confirmation.tie);
         let events = suggest::events(sweep(&story)).into_iter();
         let created =

@@ -74,7 +74,7 @@ fn finish(story: &mut Story) -> Vec<f64> {
 #[test]
 fn no_more_trials_run_than_the_limit_allows() {
     let mut story = start(6, "random", "trials: 9, parallel: 2", "min: 0.0, max: 1.0");
-    let running = |story: &Story| Vec::from_iter(sweep(story).running().iter().copied());
+    let running = |story: &Story| sweep(story).running().iter().copied().collect::<Vec<_>>();
     assert_eq!(running(&story), [0, 1]);
     assert!(story.leader.situation(&story.cluster).demands.is_empty());
     story.end(1, 0, AttemptEnd::Reached);

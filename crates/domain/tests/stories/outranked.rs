@@ -95,7 +95,11 @@ fn the_best_trials_keep_their_checkpoints() {
 fn commands_say_why_checkpoints_are_gone() {
     let mut story = check("1", &[saved(0.5), saved(0.1)], &[1]);
     let document = view::sweep(&story.cluster, SweepId(0), WallMs(0)).unwrap();
-    let dropped = Vec::from_iter(document.trials.iter().map(|t| t.checkpoints_dropped));
+    let dropped: Vec<_> = document
+        .trials
+        .iter()
+        .map(|t| t.checkpoints_dropped)
+        .collect();
     assert_eq!(dropped, [true, false]);
     let space = document.space.unwrap();
     assert_eq!((space.bytes, space.trials), (1, 1));
@@ -162,7 +166,7 @@ impl Dice {
 
 /// A running trial does one thing: it evaluates, saves, fails, is lost, or ends.
 fn step_trial(story: &mut Story, dice: &mut Dice) {
-    let running = Vec::from_iter(sweep(story).running().iter().copied());
+    let running: Vec<_> = sweep(story).running().iter().copied().collect();
     let Some(&number) = running.get(dice.below(running.len().max(1))) else {
         return story.pass(200);
     };
@@ -289,7 +293,9 @@ fn history(text: &str, seed: u32, users: bool) -> Sweep {
             let restored = Cluster::decode(&story.cluster.encode()).unwrap();
             let restored = restored.sweep(SweepId(0)).unwrap();
             let dropped = |sweep: &Sweep| {
-                Vec::from_iter((0..sweep.next).map(|n| sweep.has_dropped_checkpoints(n)))
+                (0..sweep.next)
+                    .map(|n| sweep.has_dropped_checkpoints(n))
+                    .collect::<Vec<_>>()
             };
             assert_eq!(dropped(restored), dropped(&before));
             return before;
@@ -336,31 +342,30 @@ fn the_setting_changes_no_result_and_takes_no_weights_from_winners() {
                 let results = trials
                     .iter()
                     .map(|t| (t.state, t.parent, sweep.value_of(t)));
-                (Vec::from_iter(results), sweep.best_trial())
+                (results.into_iter().collect::<Vec<_>>(), sweep.best_trial())
             };
             assert_eq!(results(&few), results(&all));
 
             let document = |number| view::trial_row(&all, &all.trial(number).unwrap());
-            let mut rows = Vec::from_iter((0..all.next).map(document));
+            let mut rows: Vec<_> = (0..all.next).map(document).collect();
             rows.retain(|row| {
                 row.value.is_some_and(|value| !value.is_nan()) && row.repeats.is_none()
             });
             rows.sort_by(|a, b| a.compare(b, all.spec.objective.goal));
-            let mut needed = BTreeSet::from_iter(rows.iter().take(count).map(|row| row.number));
+            let mut needed: BTreeSet<_> = rows.iter().take(count).map(|row| row.number).collect();
             needed.extend(all.best_trial().map(|(_, number)| number));
             needed.extend(all.pareto_front().unwrap_or_default());
             let candidates = all.comparison().map(|found| found.candidates);
             needed.extend(candidates.iter().flatten().map(|one| one.number));
             for number in needed {
                 let steps = |sweep: &Sweep| {
-                    Vec::from_iter(
-                        sweep
-                            .trial(number)
-                            .unwrap()
-                            .checkpoints
-                            .iter()
-                            .map(|c| c.step),
-                    )
+                    sweep
+                        .trial(number)
+                        .unwrap()
+                        .checkpoints
+                        .iter()
+                        .map(|c| c.step)
+                        .collect::<Vec<_>>()
                 };
                 assert_eq!(steps(&few), steps(&all), "trial {number}");
             }

@@ -336,8 +336,13 @@ fn a_sweep_has_one_warning_for_each_topic_until_its_trials_are_corrected() {
     for (number, topic) in [(0, "a"), (1, "a"), (1, "a"), (1, "b")] {
         warn(&mut story, number, topic);
     }
-    let lines =
-        |story: &Story| Vec::from_iter(document(story).warnings.iter().map(|one| one.line()));
+    let lines = |story: &Story| {
+        document(story)
+            .warnings
+            .iter()
+            .map(|one| one.line())
+            .collect::<Vec<_>>()
+    };
     let name = document(&story).sweep;
     let both = [
         format!("{name}/0 and others: of 0"),

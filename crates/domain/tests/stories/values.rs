@@ -170,7 +170,7 @@ fn complete_with_files(story: &mut Story, number: u32, value: f64, is_large: boo
         let digest = Digest::of(format!("{name} {number}").as_bytes());
         (name.to_owned(), BlobRef { digest, bytes: 1 })
     };
-    let large = Vec::from_iter(is_large.then(|| "model".to_owned()));
+    let large: Vec<_> = is_large.then(|| "model".to_owned()).into_iter().collect();
     let files = large.iter().map(|name| file(name)).chain([file("log")]);
     observe(story, number, &[value]);
     let event = WorkerEvent::kept(story.current(number), files.collect(), large, Vec::new());

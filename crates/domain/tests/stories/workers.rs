@@ -386,7 +386,11 @@ fn a_sweep_avoids_a_worker_after_three_trials_have_crashed_unless_it_is_the_last
     };
     let holds = |story: &Story| {
         let workers = bonfire_domain::view::workers(&story.cluster, Some(&story.leader));
-        Vec::from_iter(workers[0].set_aside.iter().map(|hold| hold.line("w1")))
+        workers[0]
+            .set_aside
+            .iter()
+            .map(|hold| hold.line("w1"))
+            .collect::<Vec<_>>()
     };
     let mut story = Story::new();
     story.join(1, 3);

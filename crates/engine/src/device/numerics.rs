@@ -53,10 +53,13 @@ fn name_in(cpuinfo: &str) -> Option<String> {
         .map(|(maker, part)| format!("{maker}:{part}"))
         .collect();
     if !cores.is_empty() {
-        return Some(format!("ARM {}", Vec::from_iter(cores).join("+")));
+        return Some(format!(
+            "ARM {}",
+            cores.into_iter().collect::<Vec<_>>().join("+")
+        ));
     }
     let words = values("model name").next()?.split_whitespace();
-    Some(Vec::from_iter(words).join(" "))
+    Some(words.into_iter().collect::<Vec<_>>().join(" "))
 }
 
 /// Whether the kernels multiply bf16 with instructions for it on this processor.

@@ -134,7 +134,11 @@ fn prepare(
             }
             Encoding::OneHot { values, .. } => {
                 let index = values::category(builder, column, values, null_texts);
-                values::one_hot(builder, &index, &Vec::from_iter(0..values.len() as i64))
+                values::one_hot(
+                    builder,
+                    &index,
+                    &(0..values.len() as i64).collect::<Vec<_>>(),
+                )
             }
             Encoding::Category { values, .. } => {
                 let index = values::category(builder, column, values, null_texts);

@@ -46,7 +46,7 @@ fn axes(name: &str, dimensions: usize) -> Vec<usize> {
 /// The inverse of [`axes`].
 fn published_axes(name: &str, dimensions: usize) -> Vec<usize> {
     let axes = axes(name, dimensions);
-    let mut inverse = Vec::from_iter(0..dimensions);
+    let mut inverse: Vec<_> = (0..dimensions).collect();
     inverse.sort_by_key(|axis| axes[*axis]);
     inverse
 }
@@ -301,7 +301,10 @@ pub fn random_weights(architecture: &Architecture) -> Vec<u8> {
             1 => f32::from(is_factor),
             _ => bound * (2.0 * random.below(LEVELS) as f32 / LEVELS as f32 - 1.0),
         });
-        let bytes = Vec::from_iter(values.map(f32::to_le_bytes)).into_flattened();
+        let bytes = values
+            .map(f32::to_le_bytes)
+            .collect::<Vec<_>>()
+            .into_flattened();
         (name.as_str(), (Dtype::F32, shape, bytes.into()))
     });
     write(written.collect(), None)
@@ -321,7 +324,7 @@ fn write(tensors: BTreeMap<&str, Written<'_>>, tokenizer: Option<&str>) -> Vec<u
         metadata[TOKENIZER] = tokenizer.into();
     }
     let mut header = Map::from_iter([("__metadata__".to_owned(), metadata)]);
-    let mut tensors = Vec::from_iter(tensors);
+    let mut tensors: Vec<_> = tensors.into_iter().collect();
     // Larger types come first, so that all values are aligned.
     tensors.sort_by_key(|(_, (dtype, ..))| std::cmp::Reverse(*dtype));
     let mut end = 0;
@@ -335,5 +338,9 @@ fn write(tensors: BTreeMap<&str, Written<'_>>, tokenizer: Option<&str>) -> Vec<u
     header.resize(header.len().next_multiple_of(8), b' ');
     let length = (header.len() as u64).to_le_bytes();
     let values = tensors.iter().map(|(_, (_, _, bytes))| &bytes[..]);
-    Vec::from_iter([&length[..], &header].into_iter().chain(values)).concat()
+    [&length[..], &header]
+        .into_iter()
+        .chain(values)
+        .collect::<Vec<_>>()
+        .concat()
 }

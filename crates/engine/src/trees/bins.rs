@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn placeholders_have_their_own_bin_and_leave_the_others_to_the_values() {
         for (placeholder, rows) in [(1e9, 1), (1e9, 100_000), (-1e9, 2), (2_500.5, 9_000)] {
-            let mut values = Vec::from_iter((0..5_000_u16).map(f32::from));
+            let mut values: Vec<_> = (0..5_000_u16).map(f32::from).collect();
             values.extend(vec![placeholder; rows]);
             let bins = check(&values);
             assert!(!bins[..5_000].contains(&bins[5_000]), "{placeholder}");
@@ -166,7 +166,7 @@ mod tests {
                     }
                 ]
             };
-            check(&Vec::from_iter((0..1_000).flat_map(rows)));
+            check(&(0..1_000).flat_map(rows).collect::<Vec<_>>());
         }
     }
 }

@@ -159,7 +159,9 @@ mod tests {
 
     fn shops() -> Categories {
         Categories::new(
-            &Vec::from_iter((0..2_000_u16).map(|row| f32::from(row % 100))),
+            &(0..2_000_u16)
+                .map(|row| f32::from(row % 100))
+                .collect::<Vec<_>>(),
             100,
         )
     }

@@ -59,7 +59,7 @@ pub(super) fn grow(
         column.output.is_none_or(|own| own == output)
             && sample.features.binary_search(&column.source).is_ok()
     };
-    let columns = Vec::from_iter((0..table.columns.len()).filter(is_used));
+    let columns: Vec<_> = (0..table.columns.len()).filter(is_used).collect();
     let (derivatives, noise) = exact(gradients, hessians);
     let grower = Grower {
         table,
@@ -73,7 +73,7 @@ pub(super) fn grow(
         derivatives,
     };
     let [mut rows, mut other_rows] = [sample.rows, sample.other_rows]
-        .map(|rows| Vec::from_iter(rows.iter().map(|row| *row as u32)));
+        .map(|rows| rows.iter().map(|row| *row as u32).collect::<Vec<_>>());
     let derivatives = rows.iter().map(|row| grower.derivatives[*row as usize]);
     let sums = derivatives.fold(Sums::default(), |sums, row| sums + row);
     let histogram = grower.layout.histogram(&rows, &grower.derivatives);

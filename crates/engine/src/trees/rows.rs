@@ -209,7 +209,7 @@ impl Rows {
 }
 
 fn empty_inputs(encodings: &[Encoding], width: usize) -> Vec<Input> {
-    let mut inputs = Vec::from_iter((0..width).map(|_| Input::default()));
+    let mut inputs: Vec<_> = (0..width).map(|_| Input::default()).collect();
     for (encoding, range) in encodings
         .iter()
         .zip(feature_ranges(encodings).unwrap_or_default())

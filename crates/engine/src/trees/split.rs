@@ -187,7 +187,11 @@ impl<'a> Search<'a> {
         let listed = with_rows().filter(|(_, bin)| has_small || is_frequent(*bin));
         let mut sorted: Vec<(f64, u8)> = listed.map(|(sums, bin)| (key(sums), bin)).collect();
         sorted.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let frequent = Vec::from_iter(sorted.iter().copied().filter(|(_, bin)| is_frequent(*bin)));
+        let frequent: Vec<_> = sorted
+            .iter()
+            .copied()
+            .filter(|(_, bin)| is_frequent(*bin))
+            .collect();
         // That some categories differ does not show that all of them do. With small categories, the next test finds large differences.
         let doubtful = if column.has_target_encoding && !has_small {
             0

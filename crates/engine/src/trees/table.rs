@@ -138,7 +138,7 @@ impl Features {
             let categories = self.categories.get(feature).and_then(Option::as_ref);
             let found = match categories {
                 Some(categories) => categories.bins(has_small_categories),
-                None => Vec::from_iter(bins::of_numbers(&values)),
+                None => bins::of_numbers(&values).into_iter().collect::<Vec<_>>(),
             };
             let binned: usize = found.iter().map(|(bins, _)| bins.count() - 1).sum();
             let is_many =
@@ -160,12 +160,12 @@ impl Features {
                     of_rows,
                 )
             };
-            Vec::from_iter(found.into_iter().map(column))
+            found.into_iter().map(column).collect::<Vec<_>>()
         };
         let features = self.values.into_par_iter().enumerate();
         let (mut columns, of_rows): (Vec<Column>, Vec<Vec<u8>>) =
             features.flat_map_iter(of_feature).unzip();
-        let mut sources = Vec::from_iter(columns.iter().map(|column| column.source));
+        let mut sources: Vec<_> = columns.iter().map(|column| column.source).collect();
         sources.sort_unstable();
         sources.dedup();
         for column in &mut columns {

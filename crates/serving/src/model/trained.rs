@@ -186,10 +186,13 @@ impl TrainedModel {
             classes.collect::<BTreeSet<&String>>()
         });
         let parts = [("new", &new, &old), ("missing", &old, &new)].map(|(what, one, other)| {
-            let names = Vec::from_iter(one.difference(other).map(|name| format!("{name:?}")));
+            let names: Vec<_> = one
+                .difference(other)
+                .map(|name| format!("{name:?}"))
+                .collect();
             (!names.is_empty()).then(|| format!("{what}: {}", cut(&names.join(", "), 200)))
         });
-        (new != old).then(|| Vec::from_iter(parts.into_iter().flatten()).join("; "))
+        (new != old).then(|| parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
     }
 
     /// Whether a user's program has saved it.

@@ -182,7 +182,7 @@ impl World<'_> {
                 Some(Wanted::read(NAME, &file.clone().into())?)
             };
         }
-        for place in Vec::from_iter(self.deployment.servers.keys().copied()) {
+        for place in self.deployment.servers.keys().copied().collect::<Vec<_>>() {
             self.run_server(place)?;
         }
         // The servers of an earlier version are among the specs, and exist before this version runs.

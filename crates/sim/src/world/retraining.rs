@@ -103,7 +103,10 @@ impl World<'_> {
         }
         let now = self.queue.now();
         let writes = &mut self.retrainings.writes;
-        for (_, revision, step) in Vec::from_iter(writes.extract_if(.., |(at, ..)| *at <= now)) {
+        for (_, revision, step) in writes
+            .extract_if(.., |(at, ..)| *at <= now)
+            .collect::<Vec<_>>()
+        {
             let is_unchecked = self.has_bug(PlantedBug::RegistersWithoutRevision)
                 && matches!(step, Step::Register(..));
             if revision == self.retrainings.database.revision || is_unchecked {
@@ -112,7 +115,7 @@ impl World<'_> {
         }
         self.raise_alert()?;
         self.end_rollout();
-        for place in Vec::from_iter(self.retrainings.jobs.keys().copied()) {
+        for place in self.retrainings.jobs.keys().copied().collect::<Vec<_>>() {
             self.run_job(place)?;
         }
         if self.acknowledged.len() == self.specs.len() {
@@ -235,7 +238,12 @@ impl World<'_> {
             origin: &Origin::default(),
             at: self.time().wall,
         };
-        let mut commands = Vec::from_iter(copy.records.iter().find_map(|r| remove_job(r, &now)));
+        let mut commands: Vec<_> = copy
+            .records
+            .iter()
+            .find_map(|r| remove_job(r, &now))
+            .into_iter()
+            .collect();
         let revision = copy.revision;
         match copy.records.last().and_then(|last| decide(last, &now)) {
             Some(Step::Submit(command) | Step::Resume(command)) => commands.push(command),

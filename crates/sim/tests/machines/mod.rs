@@ -17,7 +17,7 @@ const HOUR: u64 = 3_600;
 
 /// A job array of this many trials with a GPU each.
 fn array(trials: u32) -> String {
-    let values = Vec::from_iter(0..trials);
+    let values: Vec<_> = (0..trials).collect();
     format!(
         "{GPU}\nsearch: {{ sampler: {{ kind: grid }}, parameters: {{ x: {{ values: {values:?} }} }} }}"
     )
@@ -291,7 +291,11 @@ fn a_bad_gpu_is_set_aside_alone_and_on_the_only_machine_costs_one_trial() {
             seen.extend(room.set_aside());
         }
         assert_eq!(room.sweep(sweep).count(TrialState::Failed), failed);
-        assert_eq!(Vec::from_iter(seen), ["m0 cuda:0 avoided"], "{machines}");
+        assert_eq!(
+            seen.into_iter().collect::<Vec<_>>(),
+            ["m0 cuda:0 avoided"],
+            "{machines}"
+        );
     }
 }
 

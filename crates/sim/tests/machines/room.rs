@@ -140,7 +140,10 @@ impl Room {
             }
             let due = self.runs.iter().filter(|(_, run)| run.end_s <= self.now_s);
             let due = due.filter(|(_, run)| Some(run.machine) != silent);
-            for (id, end) in Vec::from_iter(due.map(|(id, run)| (*id, run.end.clone()))) {
+            for (id, end) in due
+                .map(|(id, run)| (*id, run.end.clone()))
+                .collect::<Vec<_>>()
+            {
                 self.end(id, end);
                 self.settle();
             }
@@ -160,16 +163,24 @@ impl Room {
 
     pub fn break_machine(&mut self, index: usize) {
         let machine = &mut self.machines[index];
-        machine.failing = Vec::from_iter(machine.info.slots.iter().map(|s| s.device.clone()));
+        machine.failing = machine
+            .info
+            .slots
+            .iter()
+            .map(|s| s.device.clone())
+            .collect();
     }
 
     /// The driver loses a GPU, and the programs on it fail. `None`: it is back.
     pub fn lose_gpu(&mut self, index: usize, gpu: Option<&str>) {
-        self.machines[index].troubles = Vec::from_iter(gpu.map(|gpu| Trouble {
-            device: Some(gpu.to_owned()),
-            kind: TroubleKind::Broken,
-            text: "the GPU is lost".to_owned(),
-        }));
+        self.machines[index].troubles = gpu
+            .map(|gpu| Trouble {
+                device: Some(gpu.to_owned()),
+                kind: TroubleKind::Broken,
+                text: "the GPU is lost".to_owned(),
+            })
+            .into_iter()
+            .collect();
         for run in self.runs.values_mut().filter(|run| run.machine == index) {
             if run.gpus.iter().any(|own| Some(own.as_str()) == gpu) {
                 run.end_s = self.now_s;
@@ -303,7 +314,11 @@ impl Room {
         let state = self.coordinator.cluster.worker(worker).unwrap();
         let mut places = self.coordinator.cluster.places_on(state);
         let (.., place) = places.find(|(other, ..)| *other == id).unwrap();
-        let gpus = Vec::from_iter(place.devices(&state.info).into_iter().map(str::to_owned));
+        let gpus: Vec<_> = place
+            .devices(&state.info)
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
         let fails = gpus.iter().any(|gpu| machine.failing.contains(gpu));
         let fails = fails || self.bad_trials.contains(&id.trial.number);
         let (seconds, end) = match self.jobs[id.trial.sweep.0 as usize].filter(|_| !fails) {

@@ -74,7 +74,11 @@ fn check_week(seed: u64) {
     assert!(seen.contains("m1 quarantined"), "seed {seed}: {seen:?}");
     seen.retain(|line| !line.starts_with("m1"));
     let expected = ["m0 draining", "m2 cuda:1 unhealthy"];
-    assert_eq!(Vec::from_iter(seen), expected, "seed {seed}");
+    assert_eq!(
+        seen.into_iter().collect::<Vec<_>>(),
+        expected,
+        "seed {seed}"
+    );
     for (sweep, seconds) in room.coordinator.cluster.sweeps().zip(&room.jobs) {
         let trials = sweep.trials();
         let what = || format!("seed {seed}, {}: {:?}", sweep.name, trials[0].history);

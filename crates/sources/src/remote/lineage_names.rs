@@ -25,7 +25,10 @@ impl Remote {
         }
         let Some((scheme, rest)) = url.split_once("://") else {
             let file = ("file".to_owned(), without_pattern(&self.url));
-            return Vec::from_iter((!url.is_empty()).then_some(file));
+            return (!url.is_empty())
+                .then_some(file)
+                .into_iter()
+                .collect::<Vec<_>>();
         };
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let hosts = authority.rsplit('@').next().unwrap_or_default();

@@ -35,7 +35,11 @@ impl Column {
     pub fn known_numbers(&self) -> Vec<f64> {
         let quantiles = self.distribution.iter().map(|(value, _)| *value);
         let frequent = self.top.iter().filter_map(|(text, _)| text.parse().ok());
-        let mut numbers = Vec::from_iter(quantiles.chain(frequent).chain(self.min).chain(self.max));
+        let mut numbers: Vec<_> = quantiles
+            .chain(frequent)
+            .chain(self.min)
+            .chain(self.max)
+            .collect();
         numbers.sort_by(f64::total_cmp);
         numbers.dedup();
         numbers

@@ -263,7 +263,7 @@ fn texts_and_images_beside_other_columns_are_embedded() {
         let columns = [columns, vec![classes("id", ROWS), classes("y", 2)]].concat();
         let text = draft_of(&columns, None).unwrap().text;
         let data = check(text.as_bytes(), &[]).unwrap().data.unwrap();
-        assert_eq!(Vec::from_iter(data.embed.keys()), expected, "{text}");
+        assert_eq!(data.embed.keys().collect::<Vec<_>>(), expected, "{text}");
         assert!(expected.is_empty() || data.drop == ["id"], "{text}");
     }
 }

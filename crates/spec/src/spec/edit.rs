@@ -62,7 +62,12 @@ impl Spec {
         // Positions in this text mean nothing to the user.
         let without_position = |p: Problem| Problem::at_path(p.path, p.message);
         let checked = resources::check_with_shards(self, editable(self, overrides), overrides)
-            .map_err(|problems| Vec::from_iter(problems.into_iter().map(without_position)))?;
+            .map_err(|problems| {
+                problems
+                    .into_iter()
+                    .map(without_position)
+                    .collect::<Vec<_>>()
+            })?;
         check_same_parameters(self, &checked).map_err(|problem| vec![problem])?;
 
         let mut spec = self.clone();
@@ -165,7 +170,7 @@ fn check_same_parameters(old: &Spec, new: &Spec) -> Result<(), Problem> {
     } else {
         format!(
             "is not a parameter of this search, which has {}; to add one, submit a new sweep with search.from",
-            Vec::from_iter(old.iter().copied()).join(", ")
+            old.iter().copied().collect::<Vec<_>>().join(", ")
         )
     };
     Err(Problem::at_path(format!("{PARAMETERS}.{name}"), message))

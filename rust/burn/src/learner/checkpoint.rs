@@ -95,7 +95,12 @@ pub fn read<M: LearnerModel>(
         )
         .into());
     }
-    let ids = HashMap::from_iter(saved.param_ids.into_iter().zip(param_ids(learner)));
+    let ids: HashMap<_, _> = saved
+        .param_ids
+        .into_iter()
+        .zip(param_ids(learner))
+        .into_iter()
+        .collect();
     learner.load_model(ModuleRecord::from_bytes(with_ids(
         &folder.join(MODEL),
         &ids,

@@ -91,7 +91,10 @@ impl MetricLogger for Metrics {
                 .of_epoch(epoch)
                 .remove(&format!("{split}.{}", plain_name(name))),
         };
-        Ok(Vec::from_iter(value.map(NumericEntry::Final)))
+        Ok(value
+            .map(NumericEntry::Final)
+            .into_iter()
+            .collect::<Vec<_>>())
     }
 }
 
@@ -100,5 +103,9 @@ fn plain_name(name: &str) -> String {
     let words = name
         .split(|c: char| !c.is_alphanumeric())
         .filter(|word| !word.is_empty());
-    Vec::from_iter(words).join("_").to_lowercase()
+    words
+        .into_iter()
+        .collect::<Vec<_>>()
+        .join("_")
+        .to_lowercase()
 }

@@ -29,7 +29,7 @@ fn any_workers_take_each_row_once_and_continue_anywhere() {
         let alone = order.divide(seed, 1, 0, shards, 0..shards).unwrap();
         let mut taken = rows_of(&alone);
         taken.sort_unstable();
-        assert_eq!(taken, Vec::from_iter(0..rows), "seed {seed}");
+        assert_eq!(taken, (0..rows).collect::<Vec<_>>(), "seed {seed}");
         assert_eq!(alone.len(), rows.div_ceil(batch_size));
 
         let rest = &alone[below(6, alone.len())..];
@@ -42,13 +42,16 @@ fn any_workers_take_each_row_once_and_continue_anywhere() {
                 part(&(0..shards), rank, workers),
             )
         };
-        let together = Vec::from_iter((0..workers).map(|rank| of_worker(rank).unwrap()));
+        let together: Vec<_> = (0..workers)
+            .map(|rank| of_worker(rank).unwrap())
+            .into_iter()
+            .collect();
         for (step, expected) in rest.iter().enumerate() {
-            let found = Vec::from_iter(
-                together
-                    .iter()
-                    .flat_map(|batches| batches[step].shards.clone()),
-            );
+            let found: Vec<_> = together
+                .iter()
+                .flat_map(|batches| batches[step].shards.clone())
+                .into_iter()
+                .collect();
             assert_eq!(found, expected.shards, "seed {seed}");
             assert!(found.iter().all(|shard| !shard.rows.is_empty()));
         }
@@ -58,8 +61,14 @@ fn any_workers_take_each_row_once_and_continue_anywhere() {
 #[test]
 fn a_worker_needs_only_its_share_of_the_pieces_and_mixes_them() {
     let order = in_pieces(Order::new(40_000, 64).shuffle(1), 40, 6_000);
-    let pieces =
-        |batches: &[Batch]| BTreeSet::from_iter(rows_of(batches).iter().map(|row| row / 40)).len();
+    let pieces = |batches: &[Batch]| {
+        rows_of(batches)
+            .iter()
+            .map(|row| row / 40)
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+            .len()
+    };
     for rank in 0..4 {
         let batches = order.divide(17, 1, 0, 8, 2 * rank..2 * rank + 2).unwrap();
         assert_eq!(pieces(&batches), 250);
@@ -76,12 +85,20 @@ fn each_seed_and_epoch_has_other_rows_and_random_numbers() {
             .unwrap()
     });
     assert_eq!(
-        BTreeSet::from_iter(all.iter().map(|batches| rows_of(batches))).len(),
+        all.iter()
+            .map(|batches| rows_of(batches))
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+            .len(),
         4
     );
     let shards = all.iter().flatten().flat_map(|batch| &batch.shards);
     assert_eq!(
-        BTreeSet::from_iter(shards.map(|shard| shard.seed)).len(),
+        shards
+            .map(|shard| shard.seed)
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+            .len(),
         80
     );
 }
@@ -92,9 +109,13 @@ fn a_validation_has_each_row_once_and_no_short_last_batch() {
         let batches = Order::new(10, batch_size)
             .whole_batches(Trial::current().unwrap(), 1)
             .unwrap();
-        let sizes = Vec::from_iter(batches.iter().map(|batch| batch.shards[0].rows.len()));
+        let sizes: Vec<_> = batches
+            .iter()
+            .map(|batch| batch.shards[0].rows.len())
+            .into_iter()
+            .collect();
         assert_eq!(sizes, expected);
-        assert_eq!(rows_of(&batches), Vec::from_iter(0..10));
+        assert_eq!(rows_of(&batches), (0..10).collect::<Vec<_>>());
     }
 }
 

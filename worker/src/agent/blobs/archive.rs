@@ -56,7 +56,7 @@ pub async fn upload_share(
                     }
                     _ => None,
                 });
-        let known = BTreeMap::from_iter(known);
+        let known: BTreeMap<_, _> = known.into_iter().collect();
         let mut files = BTreeMap::new();
         for (name, path, bytes) in &layout.files {
             let digest_of = |range: Range<u64>| match known.get(&(path, range.start, range.end)) {

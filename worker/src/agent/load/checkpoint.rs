@@ -85,7 +85,7 @@ impl Loader {
         manifest: &CheckpointManifest,
         is_first: bool,
     ) -> Result<(), FetchError> {
-        let chunks = Vec::from_iter(manifest.chunks());
+        let chunks: Vec<_> = manifest.chunks().into_iter().collect();
         let stage = Arc::new(self.progress.begin(
             Activity::DownloadingCheckpoint,
             chunks.iter().map(|blob| blob.bytes).sum(),
@@ -127,9 +127,12 @@ impl Loader {
             .iter()
             .filter(|part| part.name.starts_with(PARTS[0]));
         let parts = parts.map(|part| (part, folders[usize::from(part.name != PARTS[0])].as_path()));
-        unpack(&self.fetcher, &Vec::from_iter(parts), &kept, &|| {
-            Arc::new(stage.counter())
-        })
+        unpack(
+            &self.fetcher,
+            &parts.into_iter().collect::<Vec<_>>(),
+            &kept,
+            &|| Arc::new(stage.counter()),
+        )
         .await
     }
 }

@@ -158,7 +158,7 @@ impl Loader {
         let mut indexes = Vec::new();
         for (folder, tree, place) in &sources.trees {
             let parts = tree.index.iter().map(|&blob| DatasetFile { blob, rows: 0 });
-            let parts = Vec::from_iter(parts);
+            let parts: Vec<_> = parts.into_iter().collect();
             let mut pins = Vec::new();
             let parts = self.fetch_files(parts, &mut pins).await;
             let parts = parts.map_err(from_data_error)?;

@@ -149,7 +149,7 @@ impl Folder {
         let names: BTreeSet<&str> = names.lines().collect();
         let mut saved = saved_versions(&self.spool);
         saved.sort_by_key(|(_, step)| *step);
-        let saved = BTreeMap::from_iter(saved);
+        let saved: BTreeMap<_, _> = saved.into_iter().collect();
         for file in files.iter_mut().filter(|file| file.role == Role::Other) {
             let path = file.path.strip_prefix(&work).map(Path::to_owned);
             let path = path.unwrap_or_else(|_| file.name.replacen(PARENT, "..", 1).into());

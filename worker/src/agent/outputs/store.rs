@@ -97,7 +97,10 @@ impl Storing<'_> {
         ) {
             let note = not_kept_note(
                 reason,
-                &Vec::from_iter(files.iter().map(|file| file.name.clone())),
+                &files
+                    .iter()
+                    .map(|file| file.name.clone())
+                    .collect::<Vec<_>>(),
             );
             // The other deletions are what the spec has asked for, so only the log names them.
             let is_loss = [Permission::beaten(facts), expired]
@@ -145,10 +148,10 @@ impl Storing<'_> {
             let common = above
                 .find(|above| paths.iter().all(|path| path.starts_with(above)))
                 .unwrap_or(&self.folder.aside);
-            let names =
-                Vec::from_iter(paths.iter().filter_map(|path| {
-                    Some(path.strip_prefix(common).ok()?.display().to_string())
-                }));
+            let names: Vec<_> = paths
+                .iter()
+                .filter_map(|path| Some(path.strip_prefix(common).ok()?.display().to_string()))
+                .collect();
             let machine = &self.outputs.machine;
             let common = common.display();
             let names = list_names(&names);

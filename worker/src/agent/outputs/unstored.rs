@@ -61,9 +61,9 @@ async fn unpack(
     let cache = &fetcher.cache;
     let digest = checkpoint.manifest.digest;
     // The manifest of a shared checkpoint waits here, and so do the chunks that an earlier version has written.
-    let waiting = Vec::from_iter(
-        entries(&own).filter_map(|path| bonfire_domain::Digest::parse(path.file_name()?.to_str()?)),
-    );
+    let waiting: Vec<_> = entries(&own)
+        .filter_map(|path| bonfire_domain::Digest::parse(path.file_name()?.to_str()?))
+        .collect();
     let _pin = cache.pin(waiting.iter().copied().chain([digest]));
     for digest in waiting {
         // The cache may have the blob already. Each blob is checked before it is used.
@@ -76,7 +76,11 @@ async fn unpack(
     let manifest: CheckpointManifest = serde_json::from_slice(&fs::read(cache.path(digest))?)?;
     let partial = spool.join("unpacking");
     crate::agent::blobs::remove(&partial).await;
-    let parts = Vec::from_iter(manifest.parts.iter().map(|part| (part, partial.as_path())));
+    let parts: Vec<_> = manifest
+        .parts
+        .iter()
+        .map(|part| (part, partial.as_path()))
+        .collect();
     let unpacked = restore::unpack(fetcher, &parts, &kept_files(cache, digest), &|| {
         Arc::new(|_| {})
     })

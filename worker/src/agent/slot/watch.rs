@@ -57,11 +57,10 @@ impl RunningProgram {
         if self.is_detached {
             container::processes(&self.spool)
         } else {
-            Vec::from_iter(
-                descendants(executor)
-                    .into_iter()
-                    .filter(|pid| !is_spare(*pid)),
-            )
+            descendants(executor)
+                .into_iter()
+                .filter(|pid| !is_spare(*pid))
+                .collect::<Vec<_>>()
         }
     }
 }

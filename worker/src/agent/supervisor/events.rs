@@ -29,7 +29,10 @@ impl SlotSupervisors {
             }
             (SlotEvent::Usage(usage), Some(id)) => {
                 self.report_usage(slot, id, &usage);
-                return Vec::from_iter(self.warn_of_other_gpu(slot, id, &usage.pids));
+                return self
+                    .warn_of_other_gpu(slot, id, &usage.pids)
+                    .into_iter()
+                    .collect::<Vec<_>>();
             }
             (SlotEvent::Dormant, _) => {
                 let event = ExecutorEvent::Ready;

@@ -66,7 +66,7 @@ impl<'a> Predictions<'a> {
     pub fn batches(self, split: EvalSplit, rows: Range<u64>, received: Vec<f32>) -> Batches<'a> {
         let has_labels = self.targets > 0 && !received.is_empty();
         let mut received = received.into_iter();
-        let mut take = move |count: usize| Vec::from_iter(received.by_ref().take(count));
+        let mut take = move |count: usize| received.by_ref().take(count).collect::<Vec<_>>();
         if !has_labels {
             return match self.data.read(self.trial, split, rows) {
                 Err(end) => Box::new(std::iter::once(Err(end))),
@@ -82,7 +82,8 @@ impl<'a> Predictions<'a> {
         Box::new(rows.step_by(size as usize).map(move |start| {
             let rows = size.min(end - start) as usize;
             let targets = take(rows * self.targets);
-            let ids = |targets: Vec<f32>| Vec::from_iter(targets.into_iter().map(|id| id as i32));
+            let ids =
+                |targets: Vec<f32>| targets.into_iter().map(|id| id as i32).collect::<Vec<_>>();
             let target = match self.data.manifest.output {
                 OutputShape::Classes { .. } => Target::Classes(ids(targets)),
                 OutputShape::NextByte => Target::Tokens(ids(targets)),

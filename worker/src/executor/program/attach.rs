@@ -199,14 +199,14 @@ impl Run<'_> {
     }
 
     fn forward(&self, port: u16, client: Arc<Client>) -> io::Result<()> {
-        let open = Vec::from_iter(
-            self.started
-                .child
-                .rest()
-                .into_iter()
-                .flat_map(open_files)
-                .map(|(_, target)| target),
-        );
+        let open: Vec<_> = self
+            .started
+            .child
+            .rest()
+            .into_iter()
+            .flat_map(open_files)
+            .map(|(_, target)| target)
+            .collect();
         let mut listeners = sockets::all()
             .into_iter()
             .filter(|socket| socket.local.port() == port && socket.remote.port() == 0);

@@ -34,7 +34,9 @@ pub(super) fn diff(old: &[u8], new: &[u8]) -> io::Result<Vec<FileDiff>> {
     let before = read(old, &BTreeSet::new())?;
     let after = read(new, &BTreeSet::new())?;
     let names = before.keys().chain(after.keys());
-    let changed = BTreeSet::from_iter(names.filter(|name| before.get(*name) != after.get(*name)));
+    let changed: BTreeSet<_> = names
+        .filter(|name| before.get(*name) != after.get(*name))
+        .collect();
     let old = read(old, &changed)?;
     let new = read(new, &changed)?;
     let deadline = Instant::now() + SEARCH_TIME_MAX;

@@ -54,7 +54,7 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
         .retain(|_, entry| !matches!(entry, Entry::Folder));
     // What the command names is left out if the archive has it before the selection, but not after it.
     let named = program.command.iter().flat_map(|argument| words(argument));
-    let mut left_out = BTreeSet::from_iter(named.filter_map(relative_path));
+    let mut left_out: BTreeSet<_> = named.filter_map(relative_path).collect();
     left_out.retain(|path| has(archive, path));
     archive.files.retain(|path, _| is_in(&listed, path));
     left_out.retain(|path| !has(archive, path));
@@ -121,7 +121,7 @@ fn private_note(private: &BTreeSet<PathBuf>) -> Option<String> {
     let is_outermost =
         |path: &&PathBuf| !path.parent().is_some_and(|parent| is_in(private, parent));
     let names = private.iter().filter(is_outermost);
-    let mut names = Vec::from_iter(names.map(|path| path.display().to_string()));
+    let mut names: Vec<_> = names.map(|path| path.display().to_string()).collect();
     if names.len() > NAMED_MAX {
         let more = names.split_off(NAMED_MAX).len();
         names.push(format!("and {more} more"));

@@ -41,7 +41,10 @@ pub(super) async fn record_join(
 /// those of its readers are added while its definition is still known.
 pub(super) fn joins_before_change(views: &Views, stored: &StoredView) -> Vec<(String, String)> {
     let readers = with_readers(views, &stored.view.name).into_values();
-    let mut unknown = BTreeSet::from_iter(readers.flat_map(|v| &v.joins).map(|(rows, _)| rows));
+    let mut unknown: BTreeSet<_> = readers
+        .flat_map(|v| &v.joins)
+        .map(|(rows, _)| rows)
+        .collect();
     for (rows, _) in &stored.joins {
         unknown.remove(rows);
     }
@@ -75,7 +78,7 @@ fn with_inputs<'a>(views: &'a Views, names: &[String]) -> BTreeMap<&'a String, &
 /// The view `name` and those that read it, also through other views.
 fn with_readers<'a>(views: &'a Views, name: &str) -> BTreeMap<&'a String, &'a StoredView> {
     let mut found = BTreeMap::new();
-    let mut next = Vec::from_iter(views.get(name));
+    let mut next: Vec<_> = views.get(name).into_iter().collect();
     while let Some(stored) = next.pop() {
         let name = &stored.view.name;
         if found.insert(name, stored).is_none() {

@@ -111,7 +111,7 @@ mod tests {
             serde_json::from_value::<View>(view).unwrap()
         };
         let views: Vec<View> = entities.iter().map(view).collect();
-        let named = name_entities(&mut data, &Vec::from_iter(&views), &columns);
+        let named = name_entities(&mut data, &views.iter().collect::<Vec<_>>(), &columns);
         let found = entities.iter().map(|entity| entity_column(&data, entity));
         let found: Option<Vec<&str>> = named.ok().map(|()| found.collect());
         assert_eq!(found.as_deref(), expected);

@@ -122,7 +122,7 @@ impl History {
     /// The rows in the order in which they replace each other.
     fn into_rows(mut self) -> Vec<Row> {
         self.later.sort_by(|a, b| a.since().total_cmp(&b.since()));
-        let mut rows = Vec::from_iter(self.current);
+        let mut rows: Vec<_> = self.current.into_iter().collect();
         for row in self.later {
             if rows.last().is_none_or(|last| row.replaces(last)) {
                 rows.pop_if(|last| last.since() == row.since());

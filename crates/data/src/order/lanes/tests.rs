@@ -93,7 +93,9 @@ fn any_number_of_shards_downloads_the_rows_about_once() {
         let of_shard = |shard| {
             let all =
                 (0..batches.count).flat_map(|batch| positions(&batches, batch, shard, shards));
-            BTreeSet::from_iter(all.map(|p| (epoch.window(p), epoch.row(p) / 8))).len()
+            all.map(|p| (epoch.window(p), epoch.row(p) / 8))
+                .collect::<BTreeSet<_>>()
+                .len()
         };
         let chunks: usize = (0..shards).map(of_shard).sum();
         assert!(chunks <= 5_000 + 23 * shards as usize, "{shards}: {chunks}");
@@ -111,7 +113,7 @@ fn batches_of_sorted_rows_have_as_many_classes_as_random_ones() {
         .epoch(0);
     for batch in [0, 9_000, batches.count - 2] {
         let classes = positions(&batches, batch, 0, 1).map(|p| epoch.row(p) / (rows / 1_000));
-        let classes = BTreeSet::from_iter(classes).len();
+        let classes = classes.into_iter().collect::<BTreeSet<_>>().len();
         // Rows that are drawn independently have 1,000 (1 - exp(-4.096)) = 983.
         assert!(classes >= 965, "batch {batch}: {classes}");
     }
@@ -123,7 +125,8 @@ fn a_shard_gets_other_rows_in_each_epoch() {
     let first_quarter = |seed, epoch| {
         let order = LaneOrder::new(batches, 4, Shuffle::Auto, seed).unwrap();
         let all = (0..batches.count).flat_map(|batch| positions(&batches, batch, 0, 4));
-        BTreeSet::from_iter(all.map(|p| order.epoch(epoch).row(p)))
+        all.map(|p| order.epoch(epoch).row(p))
+            .collect::<BTreeSet<_>>()
     };
     for (seed, epoch) in [(1, 1), (2, 0)] {
         let same = first_quarter(1, 0)

@@ -57,7 +57,7 @@ fn categories_that_are_stored_by_index_give_the_same_batches() {
     };
     let csv = format!(
         "town,n,same,shop,w,label\n{}",
-        String::from_iter((0..60).map(row))
+        (0..60).map(row).collect::<String>()
     );
     let data = TestDataset::csv(&csv, &[("town", ColumnKind::Categorical)]);
     let mut preparation = data.preparation(Task::Classification, "label");

@@ -303,8 +303,8 @@ impl Ledger {
                     && one.site.worker == latest.site.worker
                     && counts(id, one)
             });
-            let trials = BTreeSet::from_iter(all.iter().map(|(id, _)| id.trial));
-            let sweeps = BTreeSet::from_iter(trials.iter().map(|trial| trial.sweep));
+            let trials: BTreeSet<_> = all.iter().map(|(id, _)| id.trial).collect();
+            let sweeps: BTreeSet<_> = trials.iter().map(|trial| trial.sweep).collect();
             let all: Vec<&Incident> = all.into_iter().map(|(_, one)| one).collect();
             (all, trials.len(), sweeps.len())
         };

@@ -324,7 +324,7 @@ impl Shunned {
         others.sort_by_key(|places| uses(places, &self.disliked));
         let mut others = others.into_iter();
         let taken = take(&mut others);
-        *free = Vec::from_iter(others.chain(barred)).into_iter();
+        *free = others.chain(barred).collect::<Vec<_>>().into_iter();
         taken
     }
 }

@@ -114,7 +114,10 @@ impl Leader {
         let has_failed = matches!(end, AttemptEnd::Failed { .. });
         if has_failed || (trial.is_failing() && trial.has_failed()) {
             let reason = self.judge_failure(time, cluster, worker, sweep, trial, end);
-            return Vec::from_iter(reason.map(|reason| Command::Excuse { id, reason }));
+            return reason
+                .map(|reason| Command::Excuse { id, reason })
+                .into_iter()
+                .collect::<Vec<_>>();
         }
         let is_judged = matches!(
             trial.stop_request,

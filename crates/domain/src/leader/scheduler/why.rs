@@ -154,7 +154,7 @@ impl Leader {
             Err(skip) => return Some(full_disk().unwrap_or_else(|| skip.to_string())),
         };
         let parts = [shunned, Some(reason), set_aside, full_disk()];
-        Some(Vec::from_iter(parts.into_iter().flatten()).join("; "))
+        Some(parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
     }
 
     /// Names the sweep for which the free slots are kept, unless enough are left.

@@ -47,7 +47,7 @@ pub fn inputs(
         let mut look_up = |of: fn(i64, i64) -> i64| {
             let months = (3..=12).chain(1..=2).zip(MONTH_DAYS_FROM_MARCH);
             let all = months.flat_map(|(month, days)| (1..=days).map(move |day| of(month, day)));
-            let all = builder.ints(&Vec::from_iter(all));
+            let all = builder.ints(&all.into_iter().collect::<Vec<_>>());
             builder.op("Gather", &[&all, &day_of_year], &[])
         };
         let part = match input.part {
@@ -63,7 +63,7 @@ pub fn inputs(
             return one_hot(
                 builder,
                 &part,
-                &Vec::from_iter(values.iter().copied().map(i64::from)),
+                &values.iter().copied().map(i64::from).collect::<Vec<_>>(),
             );
         }
         let part = cast(builder, &part, DOUBLE);
@@ -85,7 +85,7 @@ pub fn days(builder: &mut Builder<'_>, x: &str) -> Name {
     let month = apply(builder, &digits, &[("Div", 100)]);
     let day = apply(builder, &digits, &[("Mod", 100)]);
     let months = DIGIT_YEARS.flat_map(|year| (1..=12).map(move |m| 100 * i64::from(year) + m));
-    let months = Vec::from_iter(months);
+    let months: Vec<_> = months.into_iter().collect();
     let date = |month: i64, day: i64| days_of_digits((100 * month + day) as f64);
     // For each month, the day before its first one, and its length. Other months have no days.
     let before = |month: &i64| date(*month, 1).map_or(0, |days| days as i64 - 1);

@@ -145,7 +145,7 @@ fn without_revoked(
     list: Option<PathBuf>,
     folder: Option<String>,
 ) -> Result<Trust, Error> {
-    let mut files = Vec::from_iter(list);
+    let mut files: Vec<_> = list.into_iter().collect();
     if let Some(folder) = folder {
         let entries = std::fs::read_dir(&folder).into_iter().flatten().flatten();
         let lists: Vec<_> = entries

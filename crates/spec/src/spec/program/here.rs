@@ -68,11 +68,11 @@ impl Program {
             .chain(&mut self.checkpoint_files)
             .chain(self.keep.iter_mut().flatten())
         {
-            *text = Vec::from_iter(
-                text.split("{{trial}}")
-                    .map(|part| part.replace(WRITTEN, &name)),
-            )
-            .join("{{trial}}");
+            *text = text
+                .split("{{trial}}")
+                .map(|part| part.replace(WRITTEN, &name))
+                .collect::<Vec<_>>()
+                .join("{{trial}}");
         }
     }
 

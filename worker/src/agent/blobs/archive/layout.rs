@@ -64,7 +64,7 @@ impl Layout {
             entries.push((fs::metadata(&path)?, path));
         }
         entries.retain(|(entry, path)| path != folder && (entry.is_file() || entry.is_dir()));
-        let mut sizes = Vec::from_iter(entries.iter().map(|(entry, _)| entry.len()));
+        let mut sizes: Vec<_> = entries.iter().map(|(entry, _)| entry.len()).collect();
         sizes.sort_unstable();
         let too_small = sizes
             .iter()
@@ -145,7 +145,7 @@ mod tests {
         #[test]
         fn the_chunks_of_a_file_cover_it_and_are_few(shift in 0..42, fraction in 0.0..1.0) {
             let bytes = ((1_u64 << shift) as f64 * fraction) as u64;
-            let ranges = Vec::from_iter(ranges_of(bytes));
+            let ranges: Vec<_> = ranges_of(bytes).collect();
             prop_assert_eq!(ranges.iter().try_fold(0, |end, range| (range.start == end).then_some(range.end)), Some(bytes));
             prop_assert!(ranges.iter().all(|range| range.end - range.start >= bytes.min(CHUNK_BYTES as u64)));
             prop_assert!(ranges.len() as u64 <= CHUNKS_PER_FILE.max(bytes.div_ceil(CHUNK_BYTES_MAX)));

@@ -38,7 +38,10 @@ pub async fn unpack(
     kept: &Path,
     counter: Counter<'_>,
 ) -> Result<(), FetchError> {
-    let mut cached = BTreeSet::from_iter(parts.iter().flat_map(|(part, _)| part.chunks.clone()));
+    let mut cached: BTreeSet<_> = parts
+        .iter()
+        .flat_map(|(part, _)| part.chunks.clone())
+        .collect();
     let _pin = fetcher.cache.pin(cached.iter().map(|chunk| chunk.digest));
     let to_cache = |fetcher: BlobFetcher, blob: BlobRef| {
         let count = counter();
@@ -57,7 +60,7 @@ pub async fn unpack(
         let starts = part.chunks.iter().scan(0, |end, chunk| {
             Some((std::mem::replace(end, *end + chunk.bytes), *chunk))
         });
-        let chunks = BTreeMap::from_iter(starts);
+        let chunks: BTreeMap<_, _> = starts.into_iter().collect();
         let root = into.to_owned();
         let reading = tokio::spawn(on_disk(move || read_headers(&chunks, &wanted, &root)));
         while let Some((blob, answer)) = requests.recv().await {

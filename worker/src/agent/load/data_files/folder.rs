@@ -174,11 +174,10 @@ impl Loader {
         });
         let downloading = async move {
             for packs in packs.chunks(PACKS_AT_A_TIME) {
-                let pins = Vec::from_iter(
-                    packs
-                        .iter()
-                        .map(|pack| self.fetcher.cache.pin([pack.digest])),
-                );
+                let pins: Vec<_> = packs
+                    .iter()
+                    .map(|pack| self.fetcher.cache.pin([pack.digest]))
+                    .collect();
                 let fetch = |fetcher: BlobFetcher, blob: BlobRef| {
                     let count = stage.counter();
                     let fetcher = fetcher.with_progress(count.clone());

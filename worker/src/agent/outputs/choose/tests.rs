@@ -63,7 +63,13 @@ fn check(change: impl Fn(&mut Case), files: &[(&str, u64)], expected: &str) {
         Fate::Wait => format!("?{}", file.name),
     };
     assert_eq!(
-        Vec::from_iter(rules.choose(files.collect()).0.into_iter().map(show)).join(" "),
+        rules
+            .choose(files.collect())
+            .0
+            .into_iter()
+            .map(show)
+            .collect::<Vec<_>>()
+            .join(" "),
         expected
     );
 }

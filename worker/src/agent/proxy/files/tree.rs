@@ -165,11 +165,10 @@ mod tests {
         let locate = |range, piece| {
             let mut found = Vec::new();
             tree.locate(range, &piece, &mut found);
-            Vec::from_iter(
-                found
-                    .into_iter()
-                    .map(|one| (one.pack, one.range, one.piece)),
-            )
+            found
+                .into_iter()
+                .map(|one| (one.pack, one.range, one.piece))
+                .collect::<Vec<_>>()
         };
         assert_eq!(locate(10..20, 5..150), [(0, 510..520, 505..600)]);
         let all = [

@@ -89,7 +89,7 @@ impl TrainingGroup {
         };
         if rank == 0 {
             let counts = division.counts().iter().map(u32::to_string);
-            let counts = Vec::from_iter(counts).join(", ");
+            let counts = counts.into_iter().collect::<Vec<_>>().join(", ");
             eprintln!("by their speed, the workers now compute {counts} virtual shards");
         }
         self.division = division;

@@ -85,11 +85,10 @@ fn settings_for_rust(spec: &Spec, members: usize) -> Vec<&'static str> {
         ("train.virtual_shards", spec.train.virtual_shards > 1),
         ("checkpoint.every", every.is_some()),
     ];
-    Vec::from_iter(
-        settings
-            .into_iter()
-            .filter_map(|(name, is_set)| is_set.then_some(name)),
-    )
+    settings
+        .into_iter()
+        .filter_map(|(name, is_set)| is_set.then_some(name))
+        .collect()
 }
 
 /// The learning rates that a fork has changed, with their new values.

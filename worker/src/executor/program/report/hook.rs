@@ -84,9 +84,17 @@ impl Hook {
         let folder = trial.begin.spool.join("hook");
         fs::create_dir_all(&folder)?;
         let work = [work.canonicalize()?, work.to_owned()];
-        let earlier = Vec::from_iter(earlier.iter().filter(|path| !work.contains(path)).cloned());
+        let earlier: Vec<_> = earlier
+            .iter()
+            .filter(|path| !work.contains(path))
+            .cloned()
+            .collect();
         let join = |paths: &[PathBuf]| {
-            Vec::from_iter(paths.iter().map(|path| path.to_string_lossy())).join("\0")
+            paths
+                .iter()
+                .map(|path| path.to_string_lossy())
+                .collect::<Vec<_>>()
+                .join("\0")
         };
         fs::write(
             folder.join("plan"),

@@ -36,11 +36,15 @@ impl Packages {
             .ok()?;
         let mut text = String::new();
         file.take(FILE_BYTES_MAX).read_to_string(&mut text).ok()?;
-        let lines = BTreeSet::from_iter(
-            text.split_inclusive('\n')
-                .filter_map(|line| line.strip_suffix('\n')),
-        );
-        let packages = Vec::from_iter(lines.into_iter().take(PACKAGES_MAX).map(str::to_owned));
+        let lines: BTreeSet<_> = text
+            .split_inclusive('\n')
+            .filter_map(|line| line.strip_suffix('\n'))
+            .collect();
+        let packages: Vec<_> = lines
+            .into_iter()
+            .take(PACKAGES_MAX)
+            .map(str::to_owned)
+            .collect();
         (std::mem::replace(&mut self.reported, packages.len()) < packages.len()).then_some(packages)
     }
 }

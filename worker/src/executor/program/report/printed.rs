@@ -352,7 +352,7 @@ mod tests {
         file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         let lines = super::super::metrics::MetricsFile::new(file.path().to_owned()).read(true);
         let lines = lines.iter().flatten().filter(|line| line.note.is_none());
-        let found = Vec::from_iter(lines.map(|line| (line.time, line.is_empty())));
+        let found: Vec<_> = lines.map(|line| (line.time, line.is_empty())).collect();
         assert_eq!(found, expected);
     }
 

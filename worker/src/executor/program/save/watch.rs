@@ -147,7 +147,7 @@ impl Watcher {
             trial,
             program,
             &folder.work,
-            &Vec::from_iter(folders.clone()),
+            &folders.clone().into_iter().collect::<Vec<_>>(),
             on_record,
         );
         folders.insert(folder.work.canonicalize()?);

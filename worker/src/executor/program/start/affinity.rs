@@ -106,7 +106,7 @@ mod tests {
             )
             .unwrap();
         }
-        let cores = topology::read(folder.path(), &Vec::from_iter(0..16), 0);
+        let cores = topology::read(folder.path(), &(0..16).collect::<Vec<_>>(), 0);
         let pool = format!("test-{}", machine::random().unwrap());
         let mut running = Vec::new();
         for (count, nodes, expected) in trials {

@@ -187,7 +187,7 @@ impl Child {
     /// Waits for the end of the output, and returns the last lines.
     pub fn finish_log(&mut self) -> Vec<String> {
         let lines = self.log.take().map_or_else(Vec::new, Log::finish);
-        Vec::from_iter(lines.iter().filter_map(|line| as_shown(line)))
+        lines.iter().filter_map(|line| as_shown(line)).collect()
     }
 }
 

@@ -288,7 +288,7 @@ impl Launch<'_> {
             let lines = parameters.iter().map(|(name, value)| {
                 format!("{}:\n  value: {}\n", json!(name), json_for_yaml(value))
             });
-            fs::write(&path, String::from_iter(lines))?;
+            fs::write(&path, lines.into_iter().collect::<String>())?;
             defaults.push(("WANDB_SWEEP_PARAM_PATH", path.display().to_string()));
         }
         for (name, value) in defaults {

@@ -76,7 +76,9 @@ fn sources(work: &Path) -> impl Iterator<Item = (String, String)> {
 
 fn code(text: &str) -> Vec<&str> {
     let lines = text.lines().map(str::trim);
-    Vec::from_iter(lines.filter(|line| !line.is_empty() && !line.starts_with('#')))
+    lines
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .collect()
 }
 
 /// The sign that processes read each other's files.

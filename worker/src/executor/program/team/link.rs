@@ -106,7 +106,10 @@ fn read_lengths(words: &[f32]) -> io::Result<Vec<usize>> {
 }
 
 fn word_counts(lengths: &[usize]) -> Vec<usize> {
-    Vec::from_iter(lengths.iter().map(|bytes| bytes.div_ceil(WORD_BYTES)))
+    lengths
+        .iter()
+        .map(|bytes| bytes.div_ceil(WORD_BYTES))
+        .collect()
 }
 
 fn words(message: &[u8]) -> Vec<f32> {

@@ -307,7 +307,7 @@ fn a_waiting_sweep_does_not_change_the_order_of_others() {
         }
         let next = || lines.next().inspect(|next| lines.serve(next, 0));
         let ids = std::iter::from_fn(next).map(|next| next.sweep().0);
-        Vec::from_iter(ids.filter(|id| *id != 2))
+        ids.filter(|id| *id != 2).collect::<Vec<_>>()
     };
     assert_eq!(order(&[0, 1]), order(&[0, 1, 2]));
 }

@@ -141,7 +141,7 @@ impl<P: FnMut(&str)> Budget<P> {
     }
 
     fn log(&mut self, text: &str) {
-        self.bytes = self.bytes - cost(text);
+        self.bytes -= cost(text);
         self.is_open = !text.ends_with('\n');
         (self.print)(text);
     }
@@ -187,9 +187,13 @@ mod tests {
             assert!(log.borrow().len() < 1_200);
             let end = budget.finish();
             assert_eq!(end.len(), END_LINES.min(600 * per_second as usize));
-            assert!(log.borrow().ends_with(&Vec::from_iter(
-                end.iter().map(|line| line.trim().to_owned())
-            )));
+            assert!(
+                log.borrow().ends_with(
+                    &end.iter()
+                        .map(|line| line.trim().to_owned())
+                        .collect::<Vec<_>>()
+                )
+            );
         }
     }
 

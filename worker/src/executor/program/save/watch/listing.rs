@@ -186,7 +186,10 @@ impl Listing {
 }
 
 fn parts_of(pattern: &str) -> Vec<&str> {
-    Vec::from_iter(pattern.split('/').filter(|part| !["", "."].contains(part)))
+    pattern
+        .split('/')
+        .filter(|part| !["", "."].contains(part))
+        .collect()
 }
 
 /// Whether a wildcard leaves out a name, because it is that of a temporary file.

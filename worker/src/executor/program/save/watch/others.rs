@@ -188,7 +188,10 @@ impl Member {
 
     fn has_writers(&mut self) -> io::Result<bool> {
         let listing = Listing::read_beside(&self.work, &self.patterns, &self.writers)?;
-        self.writers = BTreeSet::from_iter(listing.writers(&self.work, (self.processes)()));
+        self.writers = listing
+            .writers(&self.work, (self.processes)())
+            .into_iter()
+            .collect();
         Ok(self.has_listed_open_file || !self.writers.is_empty())
     }
 }
@@ -240,7 +243,7 @@ impl Others {
                 all.files.insert(path.clone(), Stamp { changed, ..*stamp });
                 let above = |matches: &BTreeSet<PathBuf>| {
                     let above = path.ancestors().filter(|path| matches.contains(*path));
-                    Vec::from_iter(above.map(Path::to_owned))
+                    above.map(Path::to_owned).collect::<Vec<_>>()
                 };
                 all.checkpoints.extend(above(&listing.checkpoints));
                 all.others.extend(above(&listing.others));

@@ -73,13 +73,13 @@ impl Watch {
     pub(super) fn update_copies(&mut self, checkpoint: &Path) -> io::Result<()> {
         // Any checkpoint that waits for its value may turn out to be the best.
         let waiting = self.snapshots.iter().map(|snapshot| &snapshot.origin.path);
-        let best = Vec::from_iter(
-            self.best
-                .iter()
-                .map(|best| &best.0)
-                .chain(waiting)
-                .map(PathBuf::as_path),
-        );
+        let best: Vec<_> = self
+            .best
+            .iter()
+            .map(|best| &best.0)
+            .chain(waiting)
+            .map(PathBuf::as_path)
+            .collect();
         let is_told = self.told().is_some();
         // A linked file is replaced before the next write, which must not happen to a file of the user.
         let may_link =

@@ -80,7 +80,7 @@ impl<T> Rivals<T> {
         let times = times
             .chain(self.best_printed.map(|best| best.1))
             .chain([Duration::MAX]);
-        let needed = Vec::from_iter(times.flat_map(|time| self.around(time)));
+        let needed: Vec<_> = times.flat_map(|time| self.around(time)).collect();
         let mut indexes = 0..;
         self.saves
             .retain(|_| indexes.next().is_some_and(|index| needed.contains(&index)));
@@ -112,7 +112,7 @@ impl<T> Rivals<T> {
                 .filter(|save| save.own != Some(best.time))?;
             Some((after - index, save.copy.take()?))
         });
-        let rivals = Vec::from_iter(rivals);
+        let rivals: Vec<_> = rivals.into_iter().collect();
         (self.has_assumed || !rivals.is_empty()).then_some(rivals)
     }
 

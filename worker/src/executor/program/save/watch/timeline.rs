@@ -193,7 +193,7 @@ impl Timeline {
             Some(own) => *own == steps,
             None => times.contains(&value.time),
         };
-        Vec::from_iter(self.values.iter().filter(is_own))
+        self.values.iter().filter(is_own).collect()
     }
 
     /// Whether the value reported at this time may belong to an unknown earlier step.

@@ -114,13 +114,12 @@ impl Writes {
 
     /// The checkpoints of the saves after the oldest one.
     pub fn later_checkpoints(&self) -> Vec<&Path> {
-        Vec::from_iter(
-            self.open
-                .iter()
-                .skip(1)
-                .flat_map(|save| &save.checkpoints)
-                .map(PathBuf::as_path),
-        )
+        self.open
+            .iter()
+            .skip(1)
+            .flat_map(|save| &save.checkpoints)
+            .map(PathBuf::as_path)
+            .collect()
     }
 
     /// Whether the oldest save can no longer become a checkpoint once this write happens.

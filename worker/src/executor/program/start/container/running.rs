@@ -223,7 +223,7 @@ impl Running {
         let runtime = self.runtime.program();
         if self.notes.launcher.is_none() {
             let messages = self.messages();
-            let error = Vec::from_iter(messages.split_whitespace()).join(" ");
+            let error = messages.split_whitespace().collect::<Vec<_>>().join(" ");
             return if error.contains("/bin/sh") {
                 failed(
                     Failure::Unusable,

@@ -152,7 +152,10 @@ impl Launch<'_> {
                 format!("--label={}", owner.label()),
             ]
         } else {
-            Vec::from_iter((user == 0).then(|| "--userns".to_owned()))
+            (user == 0)
+                .then(|| "--userns".to_owned())
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         let mut paths = self.named_paths();
         paths.retain(|path| engine.source_of(path).is_some());

@@ -92,7 +92,7 @@ proptest! {
     fn with_steps_no_time_changes_a_pair(rests in prop::collection::vec((0..6_usize, 0..100_000, 0..100_000), 1..20)) {
         let habits = ["", "loss", "save", "loss _ save", "save _ loss", "loss save _ loss"];
         let rest = |(habit, before, between): &(usize, i32, i32)| format!("step {before} {} ", habits[*habit].replace('_', &between.to_string()));
-        for (weights, pair) in play(&String::from_iter(rests.iter().map(rest)), true, 0).0 {
+        for (weights, pair) in play(&rests.iter().map(rest).collect::<String>(), true, 0).0 {
             prop_assert_eq!(epoch_of(&pair), (rests[weights as usize - 1].0 > 2).then_some(weights));
         }
     }
