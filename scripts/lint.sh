@@ -20,7 +20,7 @@ ruff() {
   scripts/python.sh -m ruff format --check "$@"
   scripts/python.sh -m ruff check "$@"
 }
-for_programs=(crates/launch/python/*.py worker/src/executor/program/start/environment)
+for_programs=(crates/launch/python/*.py crates/program/src/start/environment)
 ruff tests bench/peers python examples/{fsdp,large-dataset,notebook,pytorch,random-forest,scikit-learn,torchrun,transformers}
 ruff --config tests/pyproject.toml crates/engine/tests/autocast examples/spark bench/{burn_trials,gpu_calls,hook,latency,pretrained,store,workers}.py package "${for_programs[@]}"
 scripts/python.sh -m mypy --strict python/bonfire package "${for_programs[@]}"

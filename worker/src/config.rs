@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use bonfire_domain::job::{JOB_LABEL, Lifetime};
 use bonfire_launch::ports::PortRange;
 use bonfire_proto::{Token, TokenError};
+use bonfire_runtime::machine::slurm::SlurmJob;
 use serde::Deserialize;
 
 use crate::gpus::Gpus;
-use crate::machine::slurm::SlurmJob;
-use crate::protocol::launch::Launch;
+use crate::launch::Launch;
 
 /// Everything a worker needs to run.
 #[derive(Clone, Debug)]

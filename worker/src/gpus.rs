@@ -18,9 +18,8 @@ use bonfire_domain::placement::{
     GPU_MEMORY, GPU_MODEL, GpuSupport, SLOTS_PER_GPU, describe_gpu, is_mig_slice,
 };
 use bonfire_engine::HAS_GPU;
-
-use crate::machine::slurm::SlurmJob;
-use crate::protocol::frames::LocalGpu;
+use bonfire_runtime::machine::slurm::SlurmJob;
+use bonfire_runtime::protocol::frames::LocalGpu;
 use probe::Probe;
 
 pub use found::{Found, current_variables};

@@ -7,20 +7,20 @@ mod agent;
 mod config;
 mod executor;
 mod gpus;
-mod machine;
-pub mod protocol;
+mod launch;
 
 pub use agent::{
     WorkerEnd, WorkerError, delete_outputs_of_sweep, hand_over_outputs, run, tidy_folder,
     worker_without_leftovers,
 };
+pub use bonfire_runtime::machine::output::{is_container_log, is_journal};
+pub use bonfire_runtime::machine::process::first::run_as_first_process;
+pub use bonfire_runtime::machine::{cores, host_name, may_be_shared};
 pub use config::{CheckConfig, ConfigError, ExecutorConfig, Flags, WorkerConfig};
 pub use executor::executor_main;
 pub use gpus::Gpus;
 pub use gpus::check::{CheckReport, GpuReport, ModelReport, SpeedReport, check_gpus};
-pub use machine::output::{is_container_log, is_journal};
-pub use machine::process::first::run_as_first_process;
-pub use machine::{cores, host_name, may_be_shared};
+pub use launch::Launch;
 
 /// A slot without an agent, for tests with real executors.
 pub use agent::{Limits, SlotConfig, SlotEvent, SlotEvents, SlotOrder, Spawner, Usage, run_slot};

@@ -4,10 +4,10 @@ use std::io::{self, IsTerminal, Read};
 
 use bonfire_client::{Error, text};
 use bonfire_proto::client::Fleet;
-use bonfire_worker::protocol::attach::{
+use bonfire_runtime::protocol::attach::{
     FromTrial, Open, PIECE_BYTES_MAX, Terminal, ToTrial, UNTAKEN_MAX,
 };
-use bonfire_worker::protocol::frames::{Decoder, encode};
+use bonfire_runtime::protocol::frames::{Decoder, encode};
 use nix::libc;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -134,9 +134,10 @@ impl Console {
 
 /// Says so if standard input has data that a command without `-i` does not get. `is_shell`: the command would wait for keys.
 pub fn note_unused_input(is_shell: bool) {
-    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
     use std::os::fd::AsFd;
     use std::os::unix::fs::FileTypeExt;
+
+    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
     let input = io::stdin();
     let kind = std::fs::metadata("/proc/self/fd/0");
     let mut pipe = [PollFd::new(input.as_fd(), PollFlags::POLLIN)];

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bonfire_client::{Error, ErrorKind, documents};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::spec::Spec;
-use bonfire_worker::protocol::attach::Open;
+use bonfire_runtime::protocol::attach::Open;
 
 use super::foreground::Foreground;
 use crate::connect::Link;

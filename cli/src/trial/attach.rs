@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bonfire_client::{Error, documents};
 use bonfire_proto::client::Fleet;
-use bonfire_worker::protocol::attach::{Open, relay};
+use bonfire_runtime::protocol::attach::{Open, relay};
 use serde_json::json;
 use tokio::io::DuplexStream;
 use tokio::net::TcpListener;

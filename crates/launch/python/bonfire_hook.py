@@ -1,6 +1,6 @@
 """Reports to the worker, in one order, when a script makes a step, prints a line or changes a checkpoint.
 
-`worker/src/executor/program/report/hook.rs` reads the records. All decisions are made there and in `save/watch`.
+`crates/program/src/report/hook.rs` reads the records. All decisions are made there and in `save/watch`.
 """
 
 from __future__ import annotations

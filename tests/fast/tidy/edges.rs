@@ -44,8 +44,30 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "bonfire-runtime",
+        &[
+            "bonfire-domain",
+            "bonfire-proto",
+            "bonfire-collective",
+            "bonfire-launch",
+        ],
+    ),
+    // A user's program needs neither tensors nor rows.
+    (
+        "bonfire-program",
+        &[
+            "bonfire-domain",
+            "bonfire-store",
+            "bonfire-collective",
+            "bonfire-launch",
+            "bonfire-runtime",
+        ],
+    ),
+    (
         "bonfire-worker",
         &[
+            "bonfire-program",
+            "bonfire-runtime",
             "bonfire-domain",
             "bonfire-proto",
             "bonfire-store",
@@ -98,6 +120,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "bonfire-serving",
             "bonfire-coordinator",
             "bonfire-worker",
+            "bonfire-runtime",
             "bonfire-proto",
             "bonfire-domain",
             "bonfire-search",

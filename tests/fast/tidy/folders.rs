@@ -16,9 +16,11 @@ const ORDERS: &[(&str, &str)] = &[
     ("crates/serving/src/", "model server manifests lib"),
     ("coordinator/src/", "config observe+access replication app tracking blobs duties api server peers backups lib tests"),
     ("crates/engine/src/", "error+numbers device kernels metrics networks+optimise train trees+pretrained+custom builtin predict+export+speed lib"),
-    ("worker/src/", "machine protocol gpus config agent+executor lib"),
+    ("crates/runtime/src/", "machine protocol executor lib"),
+    ("crates/runtime/src/executor/", "sigterm+outbox+full_disk+blob_client inbox trial peers"),
+    ("worker/src/", "launch gpus config agent+executor lib"),
     ("worker/src/agent/", "error+greeting+link+rights+stacks blobs+slot+health proxy outputs load supervisor unsent folder main_loop mod"),
-    ("worker/src/executor/", "allocator+sigterm+outbox+blob_client+checkpoint_files inbox trial peers builtin+program main mod"),
+    ("worker/src/executor/", "allocator+checkpoint_files builtin main mod"),
 ];
 
 /// What `crate::*` and `use crate as other` are called, which would hide later modules.
@@ -175,9 +177,9 @@ fn a_use_of_a_later_folder_is_found_in_any_spelling() {
 
 #[test]
 fn the_agent_and_the_executor_do_not_use_each_other() {
-    let wrong = check("worker/src/agent/slot.rs", "use crate::executor::trial;");
+    let wrong = check("worker/src/agent/slot.rs", "use crate::executor::builtin;");
     assert_one(&wrong, &["agent must not use executor"]);
-    let wrong = check("worker/src/executor/trial.rs", "use crate::agent::link;");
+    let wrong = check("worker/src/executor/builtin.rs", "use crate::agent::link;");
     assert_one(&wrong, &["executor must not use agent"]);
 }
 

@@ -53,13 +53,18 @@ const CONFINED: &[Confined] = &[
     },
     Confined {
         words: &["tonic::", "prost::"],
-        within: &["coordinator/", "worker/"],
+        within: &[
+            "coordinator/",
+            "worker/",
+            "crates/runtime/",
+            "crates/program/",
+        ],
         homes: &[
             "coordinator/src/api/grpc",
             "coordinator/src/api/auth.rs",
             "coordinator/src/api/http/mod.rs",
             "worker/src/agent/link.rs",
-            "worker/src/executor/program/report/tensorboard/event.rs", // a file format
+            "crates/program/src/report/tensorboard/event.rs", // a file format
         ],
         reason: "the wire stops at the door",
     },
@@ -84,11 +89,19 @@ const CONFINED: &[Confined] = &[
         reason: "a pure room is a function of its arguments, the same on every machine",
     },
     Confined {
+        words: &["bonfire_program::", "bonfire_runtime::executor"],
+        within: &[],
+        homes: &["worker/src/executor/", "crates/program/"],
+        reason: "only an executor runs trials",
+    },
+    Confined {
         words: &["tokio"],
         within: &["crates/"],
         homes: &[
             "crates/store/",
             "crates/collective/",
+            "crates/runtime/src/machine",
+            "crates/runtime/src/protocol",
             "crates/web/",
             "crates/client/",
             "crates/sources/",

@@ -46,6 +46,9 @@ COMMANDS_OF = {
     "crates/domain/src/retraining/": ["deploy"],
     "crates/engine/src/export/": ["checkpoint export"],
     "crates/launch/": ["worker"],
+    "crates/program/": ["worker"],
+    "crates/runtime/": ["worker"],
+    "crates/runtime/src/machine/remedy.rs": ["worker", "coordinator"],
     "crates/serving/src/model/": ["checkpoint export"],
     "crates/serving/src/model/threshold.rs": ["predict"],
     "crates/sim/": ["sim"],
@@ -55,7 +58,6 @@ COMMANDS_OF = {
     "crates/spec/src/validate/": ["dataset add"],
     "proto/": ["coordinator"],
     "worker/": ["worker"],
-    "worker/src/machine/remedy.rs": ["worker", "coordinator"],
     "worker/src/agent/supervisor/": ["sweep cancel"],
 }
 # What stands before a flag of another program, or is such a flag.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::WorkerId;
 use bonfire_launch::python::install_module;
+use bonfire_runtime::protocol::leftovers::{kill_leftovers, marked};
 use bonfire_store::ownership::{LOCK_FILE, Ownership};
 
 use super::blobs::cache::Cache;
@@ -14,7 +15,6 @@ use super::error::WorkerError;
 use super::outputs::tidy_folder;
 use super::unsent::{Unsent, UnsentFile};
 use crate::config::WorkerConfig;
-use crate::protocol::leftovers::{kill_leftovers, marked};
 
 /// The folders with users' data, programs and checkpoints.
 const PRIVATE_FOLDERS: [&str; 3] = ["cache", "spool", "environments"];

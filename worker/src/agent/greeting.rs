@@ -9,10 +9,10 @@ use bonfire_domain::placement::{
     ACCOUNTS, CPU, PLATFORM, PROGRAMS, PYTHON, SHARED, TORCH, model_label,
 };
 use bonfire_domain::spec::Platform;
+use bonfire_runtime::machine::{cores, host_name, memory};
 
 use crate::config::WorkerConfig;
 use crate::gpus::{self, Gpu};
-use crate::machine::{cores, host_name, memory};
 
 /// The description with which the worker registers. Reads the running binary, so call it only once.
 pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> WorkerInfo {

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::order::{Trouble, TroubleKind};
 use bonfire_launch::container::runtime::Engine;
+use bonfire_runtime::machine;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -23,7 +24,6 @@ use self::shared_memory::{CROWDED, SharedMemory};
 use super::error::WorkerError;
 use crate::config::WorkerConfig;
 use crate::gpus::{Found, GpuMonitor, reload_library};
-use crate::machine;
 
 /// Time between two readings of a GPU whose memory is being released.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(250);

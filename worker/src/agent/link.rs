@@ -18,12 +18,12 @@ use bonfire_proto::client::{
     self, ClientError, Fleet, ReportReceiver, ReportSender, SessionReceiver, SessionSender,
 };
 use bonfire_proto::{FromWorker, ToWorker, Token};
+use bonfire_runtime::machine::{clock, remedy};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::addresses::CoordinatorAddresses;
 use self::reports::Reports;
-use crate::machine::{clock, remedy};
 
 /// Maximum number of messages that wait in each direction.
 const QUEUE_MAX: usize = 64;

@@ -24,6 +24,12 @@ use bonfire_domain::order::{Activity, SlotInfo, StartOrder};
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{AttemptId, Digest, Slot, WorkerId};
 use bonfire_launch::ports::PortRange;
+use bonfire_runtime::machine::address::AddressFinder;
+use bonfire_runtime::protocol::ends::damaged_dataset;
+use bonfire_runtime::protocol::frames::{Begin, LocalBlob, PrepareOrder};
+use data_files::SharedFiles;
+use folder::FolderLocks;
+use prepare::PreparedData;
 use tokio::sync::{mpsc, oneshot};
 
 use super::blobs::cache::Pin;
@@ -33,12 +39,6 @@ use super::blobs::server::BlobServer;
 use super::outputs::{Outputs, TrialFolder};
 use super::proxy::Proxy;
 use crate::gpus::Gpu;
-use crate::machine::address::AddressFinder;
-use crate::protocol::ends::damaged_dataset;
-use crate::protocol::frames::{Begin, LocalBlob, PrepareOrder};
-use data_files::SharedFiles;
-use folder::FolderLocks;
-use prepare::PreparedData;
 
 pub use accounts::{ACCOUNTS, Loaders};
 pub use data_files::DataFiles;

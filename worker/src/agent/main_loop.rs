@@ -14,6 +14,8 @@ use bonfire_domain::order::{Order, Trouble, WorkerEvent, WorkerInfo, WorkerStatu
 use bonfire_domain::session::{Session, SessionAction, SessionInput};
 use bonfire_domain::stacks::StacksReply;
 use bonfire_domain::{AttemptId, WorkerId};
+use bonfire_runtime::machine;
+use bonfire_runtime::machine::clock::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -32,8 +34,6 @@ use super::supervisor::{SlotSupervisors, TaskResult};
 use super::unsent::{Unsent, UnsentFile};
 use crate::config::WorkerConfig;
 use crate::gpus::{self, Gpu};
-use crate::machine;
-use crate::machine::clock::Clock;
 
 /// Time between two ticks of the state machine.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);

@@ -35,11 +35,12 @@ use self::permission::{Permission, Permits};
 pub use self::recover::{
     TRIAL_PREFIX, delete_outputs_of_sweep, hand_over_outputs, own_trial_folder, tidy_folder,
 };
+use bonfire_runtime::machine;
+use bonfire_runtime::protocol::spool::packed_checkpoints;
+
 use self::store::Storing;
 use super::blobs::fetcher::{BlobFetcher, FetchError};
 use crate::config::WorkerConfig;
-use crate::machine;
-use crate::protocol::spool::packed_checkpoints;
 
 /// Other members that work in a folder are ended within this time, unless their worker hangs.
 const GUEST_WAIT_MAX: Duration = Duration::from_secs(60);

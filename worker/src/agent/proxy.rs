@@ -22,6 +22,7 @@ use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::view::run_id;
 use bonfire_domain::{AttemptId, WorkerId};
 use bonfire_proto::forwarded_for;
+use bonfire_runtime::machine;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -38,7 +39,6 @@ use tokio_util::task::AbortOnDropHandle;
 use self::files::FileStream;
 use self::steps::StepNumbers;
 use super::link::{Upstream, coordinator_left, current_coordinator};
-use crate::machine;
 
 /// Maximum size of a call that logs metrics.
 const BODY_BYTES_MAX: usize = 32 << 20;

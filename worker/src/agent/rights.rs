@@ -8,12 +8,11 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::PathBuf;
 
+use bonfire_runtime::machine::account::Account;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::machine::account::Account;
 
 const THREADS_MAX: usize = 8;
 
@@ -46,7 +45,7 @@ impl Rights {
                     account.lend_to_thread()?;
                     prepare()?;
                     Builder::new_multi_thread()
-                        .worker_threads(crate::machine::cores().min(THREADS_MAX))
+                        .worker_threads(bonfire_runtime::machine::cores().min(THREADS_MAX))
                         .enable_all()
                         .build()
                 });

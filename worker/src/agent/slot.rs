@@ -21,6 +21,10 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::LogLine;
 use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Digest, Slot};
+use bonfire_runtime::machine::clock;
+use bonfire_runtime::protocol::ends::before_uploads;
+use bonfire_runtime::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder};
+use bonfire_runtime::protocol::leftovers::kill_leftovers;
 use tokio::sync::{mpsc, oneshot};
 
 use self::cause::{Evidence, KillReason, decide_end};
@@ -29,11 +33,7 @@ use self::process::{Process, ProcessOutput};
 use self::usage::UsageMeter;
 use self::watch::RunningProgram;
 use crate::config::ExecutorConfig;
-use crate::machine::clock;
-use crate::protocol::ends::before_uploads;
-use crate::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder};
-use crate::protocol::launch::Launch;
-use crate::protocol::leftovers::kill_leftovers;
+use crate::launch::Launch;
 
 pub use self::spawn::Spawner;
 pub use self::task::run_slot;
@@ -235,8 +235,9 @@ impl SlotState {
                     .program
                     .as_ref()
                     .and_then(|program| program.account.clone());
-                let of_account =
-                    account.map(|name| vec![(crate::machine::account::VARIABLE.to_owned(), name)]);
+                let of_account = account.map(|name| {
+                    vec![(bonfire_runtime::machine::account::VARIABLE.to_owned(), name)]
+                });
                 self.select_process(of_account.or(begin.gpu.clone().map(|gpu| gpu.variables)));
                 let now = Instant::now();
                 self.current = Some(CurrentAttempt {

@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use bonfire_domain::stacks::ProcessStack;
 use bonfire_launch::secrets::redact;
+use bonfire_runtime::machine::process::details::{is_python, open_files, words_of};
+use bonfire_runtime::machine::process::tree;
 use nix::sys::signal::Signal;
 use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-use crate::machine::process::details::{is_python, open_files, words_of};
-use crate::machine::process::tree;
 
 /// The start of the name of the file that `sitecustomize.py` opens. The id of the process follows.
 const FILE_PREFIX: &str = "bonfire-stacks-";

@@ -27,6 +27,9 @@ use tokio_util::task::AbortOnDropHandle;
 use self::attempt::{ActiveAttempt, checkpoint_input, event_input, limits};
 use self::health::{Diagnosis, allow_start};
 pub(super) use self::unsent::UnsentAttempt;
+use bonfire_runtime::protocol::frames::{Begin, ExecutorOrder};
+use bonfire_runtime::protocol::specs::SpecCache;
+
 use super::blobs::cache::Pin;
 use super::blobs::fetcher::FetchError;
 use super::health::Health;
@@ -34,8 +37,6 @@ use super::link::SharedReports;
 use super::load::{Loaded, LoaderRequest, Loaders, Stage};
 use super::outputs::Report;
 use super::slot::SlotOrder;
-use crate::protocol::frames::{Begin, ExecutorOrder};
-use crate::protocol::specs::SpecCache;
 
 /// The result of a background task.
 #[expect(

@@ -11,7 +11,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::protocol::ends::NO_MEMORY;
+use bonfire_runtime::protocol::ends::NO_MEMORY;
 
 /// The alignment that `malloc` gives to each block.
 const SYSTEM_ALIGN: usize = 16;

@@ -2,6 +2,7 @@
 
 mod batches;
 mod epoch_totals;
+mod fleet_blobs;
 mod hold;
 pub mod kept_bins;
 mod model_data;

@@ -15,9 +15,9 @@ use bonfire_domain::checkpoint::{
 use bonfire_domain::dataset::BlobRef;
 use bonfire_engine::{SavedPart, Sink, Snapshot};
 use bonfire_launch::files::blob_of;
-
-use crate::protocol::draft::chunks_of;
-use crate::protocol::frames::LocalCheckpoint;
+use bonfire_runtime::executor::full_disk::retry_if_full;
+use bonfire_runtime::protocol::draft::chunks_of;
+use bonfire_runtime::protocol::frames::LocalCheckpoint;
 
 /// Names of the parts. With several models, those of the second have names such as `weights.2`.
 const WEIGHTS: &str = "weights";
@@ -211,24 +211,6 @@ fn write_blob(
         digest,
         bytes: bytes.len() as u64,
     })
-}
-
-/// Repeats an operation while the disk is full and `on_full_disk` returns true.
-pub(super) fn retry_if_full(
-    on_full_disk: &mut dyn FnMut(&io::Error) -> bool,
-    mut operation: impl FnMut() -> io::Result<()>,
-) -> io::Result<()> {
-    loop {
-        match operation() {
-            Err(error) if is_full(&error) && on_full_disk(&error) => {}
-            result => return result,
-        }
-    }
-}
-
-fn is_full(error: &io::Error) -> bool {
-    use io::ErrorKind::{QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded)
 }
 
 /// Calls `load` with the weights of a model and a reader of its optimiser's state. Each chunk is checked before its bytes are passed on.

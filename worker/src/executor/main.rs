@@ -12,21 +12,22 @@ use bonfire_domain::checkpoint_queue::QueueRetention;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::ModelSpec;
 use bonfire_engine::{TrainError, numerics_class};
+use bonfire_program::ProgramRunner;
+use bonfire_runtime::executor::inbox::Inbox;
+use bonfire_runtime::executor::outbox::Outbox;
+use bonfire_runtime::executor::sigterm;
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::machine::account;
+use bonfire_runtime::machine::process::{lower_priority, memory, panic_text, tree};
+use bonfire_runtime::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder, PrepareOrder};
+use bonfire_runtime::protocol::specs::{SpecCache, with_parameters};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{dup2_stdout, getpgrp};
 
 use super::allocator::exit_if_out_of_memory;
 use super::builtin::kept_bins::KeptBins;
 use super::builtin::{noop, prepare, train};
-use super::inbox::Inbox;
-use super::outbox::Outbox;
-use super::trial::Trial;
-use super::{program, sigterm};
 use crate::gpus;
-use crate::machine::account;
-use crate::machine::process::{lower_priority, memory, panic_text, tree};
-use crate::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder, PrepareOrder};
-use crate::protocol::specs::{SpecCache, with_parameters};
 
 /// Runs an executor until its agent ends it or is gone.
 pub fn executor_main() -> ExitCode {
@@ -73,7 +74,7 @@ pub fn executor_main() -> ExitCode {
         outbox,
         specs: SpecCache::default(),
         numerics: OnceCell::new(),
-        preloader: None,
+        programs: ProgramRunner::default(),
         bins: KeptBins::default(),
     }
     .run()
@@ -102,8 +103,7 @@ struct Executor {
     specs: SpecCache,
     /// Numerics class of this process. Determined when a trial needs it for the first time.
     numerics: OnceCell<String>,
-    /// Set if the last attempt ran a Python function.
-    preloader: Option<program::Preloader>,
+    programs: ProgramRunner,
     /// Empty unless the last attempt trained trees.
     bins: KeptBins,
 }
@@ -114,9 +114,9 @@ impl Executor {
             pid: std::process::id(),
         });
         loop {
-            let keeps_memory = self.preloader.is_some() || !self.bins.is_empty();
-            if keeps_memory && !self.inbox.wait_for_order(program::IDLE_MAX) {
-                self.preloader = None;
+            let keeps_memory = self.programs.keeps_memory() || !self.bins.is_empty();
+            if keeps_memory && !self.inbox.wait_for_order(ProgramRunner::IDLE_MAX) {
+                self.programs.free_memory();
                 self.free_bins();
             }
             match self.inbox.next() {
@@ -165,12 +165,9 @@ impl Executor {
             outbox: &self.outbox,
         };
         if let (Some(program), Some(local)) = (&trial.spec.program, &trial.begin.program) {
-            let end = program::run(&trial, program, &sweep_spec, local, &mut self.preloader);
-            // The executor of an account is not used again.
-            self.preloader.take_if(|_| local.account.is_some());
-            return end;
+            return self.programs.run(&trial, program, &sweep_spec, local);
         }
-        self.preloader = None;
+        self.programs.free_memory();
         match trial.spec.model {
             ModelSpec::Noop { x, sleep_ms } => noop::run(&trial, x, sleep_ms),
             _ => {
@@ -190,7 +187,7 @@ impl Executor {
     }
 
     fn prepare(&mut self, order: &PrepareOrder) {
-        self.preloader = None;
+        self.programs.free_memory();
         self.free_bins();
         let prepared = catch_unwind(AssertUnwindSafe(|| prepare::run(order, &self.outbox)));
         let manifest = prepared.unwrap_or_else(|panic| Err(from_panic(panic.as_ref())));

@@ -5,7 +5,7 @@ use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::machine::is_on;
+use bonfire_runtime::machine::is_on;
 
 /// The type numbers of the file systems that the database refuses: NFS, Lustre, Ceph, CIFS, SMB2, 9p, OpenAFS, GFS2, OCFS2, Coda and NCP.
 ///

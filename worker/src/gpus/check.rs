@@ -9,12 +9,12 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::path::Path;
 
 use bonfire_domain::spec::{DeviceSpec, Precision};
+use bonfire_runtime::protocol::frames::LocalGpu;
+use compare::Differences;
 use serde::Serialize;
 
 use super::task::{GpuTask, GpuTaskError};
 use super::{Gpu, Gpus, find};
-use crate::protocol::frames::LocalGpu;
-use compare::Differences;
 pub(crate) use compare::relative_difference;
 use models::{CASES, Model};
 use speed::{Speed, SpeedTest};

@@ -6,6 +6,8 @@ use std::fs::File;
 use std::time::Duration;
 
 use bonfire_domain::placement::is_mig_slice;
+use bonfire_runtime::machine;
+use bonfire_runtime::machine::process::tree::is_descendant;
 use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError};
 use nvml_wrapper::enums::device::{SampleValue, UsedGpuMemory};
 use nvml_wrapper::error::NvmlError;
@@ -18,8 +20,6 @@ use tokio::sync::oneshot;
 
 use self::library::open;
 use super::{Gpu, Reading};
-use crate::machine;
-use crate::machine::process::tree::is_descendant;
 
 /// After this time, a driver counts as hanging. One that has to wake eight GPUs first may need several seconds.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(20);

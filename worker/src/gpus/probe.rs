@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bonfire_domain::placement::GpuSupport;
 use bonfire_domain::spec::DeviceSpec;
 use bonfire_engine::{CudaGpu, DeviceError, HAS_GPU, VulkanGpu};
+use bonfire_runtime::protocol::frames::LocalGpu;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
 use super::task::GpuTask;
 use super::toolkit::{self, Toolkit};
 use super::{Gpu, cache, variables};
-use crate::protocol::frames::LocalGpu;
 
 /// How built-in models use a GPU, and whether it computes in bf16; or why they cannot.
 type Tested = Result<(LocalGpu, bool), String>;

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bonfire_domain::spec::DeviceSpec;
 use bonfire_engine::{DeviceError, TrainError};
+use bonfire_runtime::machine::process::panic_text;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::check::speed::SpeedTest;
 use super::check::training::Training;
-use crate::machine::process::panic_text;
-use crate::protocol::launch::Launch;
+use crate::launch::Launch;
 
 /// With this argument and a [`GpuTask`] as JSON, an executor runs the task and prints its result.
 pub const TASK_ARGUMENT: &str = "gpu";

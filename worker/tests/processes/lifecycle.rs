@@ -1,12 +1,11 @@
 //! Starts and ends of executor processes, with no-op trials.
 
 use std::io::Read;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-
-use bonfire_worker::protocol::frames::{Decoder, ExecutorMessage};
+use bonfire_runtime::protocol::frames::{Decoder, ExecutorMessage};
 use bonfire_worker::{Limits, SlotOrder};
 
 use crate::rig::{Rig, is_running, published, start_order};

@@ -10,7 +10,7 @@ use bonfire_domain::dataset::{DatasetFile, Preparation};
 use bonfire_domain::metric::{Point, ROWS_COMPLETE, measures_time};
 use bonfire_domain::order::StartOrder;
 use bonfire_domain::spec::Spec;
-use bonfire_worker::protocol::frames::{
+use bonfire_runtime::protocol::frames::{
     Begin, LocalBlob, LocalCheckpoint, LocalData, WrittenCheckpoint,
 };
 use bonfire_worker::{Limits, SlotOrder};

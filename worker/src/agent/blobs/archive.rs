@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_runtime::protocol::frames::UploadedFolder;
 
 use self::layout::{Chunk, Layout, Piece, ranges_of};
 use super::fetcher::{BlobFetcher, FetchError};
-use crate::protocol::frames::UploadedFolder;
 
 /// Number of bytes that are read at a time. They stay in the processor's cache for the hash.
 const READ_BYTES: usize = 256 << 10;

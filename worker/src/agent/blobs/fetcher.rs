@@ -13,12 +13,12 @@ use bonfire_domain::{AttemptId, Digest};
 use bonfire_proto::backoff::Backoff;
 use bonfire_proto::client::ClientError;
 use bonfire_proto::wire::UNUSED_QUERY_BLOBS_MAX;
+use bonfire_runtime::machine::remedy;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::cache::Cache;
 use crate::agent::link::{Upstream, coordinator_left, current_coordinator};
-use crate::machine::remedy;
 
 /// Time between two deletions of cached blobs that the coordinator no longer uses.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);

@@ -5,15 +5,17 @@ use std::path::{Path, PathBuf};
 use bonfire_domain::Digest;
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_runtime::machine::clock;
+use bonfire_runtime::protocol::draft::{
+    Draft, PARTS, add_parts, check_unchanged, chunks_of, write_manifest,
+};
+use bonfire_runtime::protocol::frames::{Content, WrittenCheckpoint};
+use bonfire_runtime::protocol::spool::note_packed;
 
 use super::archive::{self, on_disk};
 use super::cache::Cache;
 use super::fetcher::{BlobFetcher, FetchError};
 use super::remove;
-use crate::machine::clock;
-use crate::protocol::draft::{Draft, PARTS, add_parts, check_unchanged, chunks_of, write_manifest};
-use crate::protocol::frames::{Content, WrittenCheckpoint};
-use crate::protocol::spool::note_packed;
 
 /// Where the cache may have the folder of a program's checkpoint. The digest of the manifest pins it.
 pub fn kept_files(cache: &Cache, manifest: Digest) -> PathBuf {

@@ -13,6 +13,10 @@ use std::time::Duration;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_proto::client::ClientError;
+use bonfire_runtime::machine;
+use bonfire_runtime::protocol::frames::{
+    BlobRequest, BlobResponse, BlobSocket, PART_BYTES_MAX, encode,
+};
 use bonfire_store::free_bytes;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,8 +27,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::cache::Pin;
 use super::fetcher::{BlobFetcher, FetchError};
 use super::{archive, on_cache};
-use crate::machine;
-use crate::protocol::frames::{BlobRequest, BlobResponse, BlobSocket, PART_BYTES_MAX, encode};
 
 /// Maximum number of connections that are served at a time. An executor has up to 16 for each fold.
 const CONNECTIONS_MAX: usize = 128;

@@ -5,10 +5,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bonfire_runtime::machine::disk::{explain, is_full};
 use tokio::sync::watch;
 
 use super::cache::Cache;
-use crate::machine::disk::{explain, is_full};
 
 /// Time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bonfire_domain::order::TroubleKind;
 use bonfire_launch::variables::METRICS;
+use bonfire_runtime::protocol::leftovers::{kill_leftovers, marked};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::AsyncReadExt;
@@ -15,7 +16,6 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::CheckConfig;
-use crate::protocol::leftovers::{kill_leftovers, marked};
 
 /// Time between two checks while they fail, so that a repair is noticed soon.
 const FAILING_INTERVAL_MAX: Duration = Duration::from_secs(15);

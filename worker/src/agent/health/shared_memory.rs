@@ -11,8 +11,7 @@ use std::path::PathBuf;
 
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_launch::files::remove_all;
-
-use crate::machine::pod::removable_names;
+use bonfire_runtime::machine::pod::removable_names;
 
 /// The most files whose sizes are added up, since that blocks the main loop.
 const MEASURED_MAX: usize = 10_000;
@@ -87,7 +86,7 @@ impl SharedMemory {
             "removing what trials have left in {}",
             self.folder.display()
         );
-        let number = crate::machine::random().unwrap_or_default();
+        let number = bonfire_runtime::machine::random().unwrap_or_default();
         let trash = self.folder.join(format!(".bonfire-removed-{number}"));
         let _ = fs::create_dir(&trash);
         for (number, path) in paths.iter().enumerate() {

@@ -7,6 +7,8 @@ use bonfire_domain::checkpoint::{CheckpointManifest, MANIFEST_BYTES_MAX};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Activity, StartOrder};
+use bonfire_runtime::protocol::draft::{PARTS, UNPACKED, UNPACKED_BESIDE};
+use bonfire_runtime::protocol::frames::LocalCheckpoint;
 
 use super::Loader;
 use crate::agent::blobs::archive::restore::unpack;
@@ -14,8 +16,6 @@ use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 use crate::agent::blobs::publish::kept_files;
 use crate::agent::blobs::remove;
-use crate::protocol::draft::{PARTS, UNPACKED, UNPACKED_BESIDE};
-use crate::protocol::frames::LocalCheckpoint;
 
 impl Loader {
     /// The files of a program are unpacked into the attempt's folder. The chunks of a built-in model stay in the cache.

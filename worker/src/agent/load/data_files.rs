@@ -13,6 +13,8 @@ use bonfire_domain::dataset::{DatasetFile, DatasetManifest, FileTree};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::StartOrder;
 use bonfire_domain::spec::Program;
+use bonfire_runtime::protocol::ends::damaged_dataset;
+use bonfire_runtime::protocol::frames::LocalProgram;
 
 use self::folder::{FolderUse, FolderUsers};
 use super::{Loader, LoaderRequest, from_data_error};
@@ -22,8 +24,6 @@ use crate::agent::blobs::in_place::{Place, refusal};
 use crate::agent::blobs::on_cache;
 use crate::agent::blobs::pieces::{PieceReader, Pieces};
 use crate::agent::proxy::files::{FileStream, Source, Tree, Warn};
-use crate::protocol::ends::damaged_dataset;
-use crate::protocol::frames::LocalProgram;
 
 /// The program can read its files until this is dropped.
 pub enum DataFiles {

@@ -6,12 +6,12 @@ use bonfire_domain::dataset::Preparation;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::lease::{LeaseAction, LeaseAnswer, LeaseReply, LeaseRequest};
 use bonfire_domain::order::Activity;
+use bonfire_runtime::machine;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Loader;
 use super::progress::LoadProgress;
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
-use crate::machine;
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// A lease is not renewed while the work has made no progress for this time, for example because its executor is frozen.

@@ -9,13 +9,13 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::lease::WHOLE;
 use bonfire_domain::order::Activity;
 use bonfire_domain::{Digest, Slot, SweepId};
+use bonfire_runtime::protocol::frames::PrepareOrder;
 use tokio::sync::oneshot;
 
 use super::lease::Waiting;
 use super::pretrained::StoredPieces;
 use super::progress::LoadProgress;
 use super::{Loader, LoaderRequest, from_data_error, read_manifest};
-use crate::protocol::frames::PrepareOrder;
 
 /// Time between two checks whether the coordinator has accepted prepared data.
 const ACCEPTED_CHECK_INTERVAL: Duration = Duration::from_millis(50);

@@ -5,12 +5,12 @@ use bonfire_domain::Slot;
 use bonfire_domain::dataset::{BlobRef, Preparation};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::Activity;
+use bonfire_runtime::protocol::frames::LocalBlob;
 
 use super::rows::Download;
 use super::{Loader, read_manifest};
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
-use crate::protocol::frames::LocalBlob;
 
 /// Whether features continue after the pieces that the fleet has recorded.
 #[derive(Clone, Copy, PartialEq, Eq)]

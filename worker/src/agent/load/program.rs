@@ -7,13 +7,13 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Activity, StartOrder};
 use bonfire_domain::retraining::is_job;
 use bonfire_domain::spec::{Program, Spec};
+use bonfire_runtime::protocol::frames::{LocalBlob, LocalProgram};
+use bonfire_runtime::protocol::spool::metrics_file;
 
 use super::{Loader, from_data_error, total_bytes};
 use crate::agent::blobs::cache::{Cache, Pin};
 use crate::agent::blobs::on_cache;
 use crate::agent::proxy::Proxy;
-use crate::protocol::frames::{LocalBlob, LocalProgram};
-use crate::protocol::spool::metrics_file;
 
 /// With less space in bytes, a disk counts as full for the time being, and attempts wait for it.
 const AVAILABLE_MIN: u64 = 256 << 10;

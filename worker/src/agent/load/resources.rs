@@ -5,11 +5,12 @@ use bonfire_domain::order::{Member, SlotInfo, StartOrder};
 use bonfire_domain::placement::{Skip, is_mig_slice, slots_needed, trains_on_gpu};
 use bonfire_domain::spec::{Spec, Torchrun};
 use bonfire_domain::{Slot, WorkerId};
+use bonfire_runtime::machine;
+use bonfire_runtime::protocol::frames::{LocalGpu, LocalProgram, MemberInfo};
 
 use super::{Loader, LoaderRequest};
-use crate::protocol::frames::{LocalGpu, LocalProgram, MemberInfo};
-use crate::protocol::launch::THREADS_VARIABLE;
-use crate::{gpus, machine};
+use crate::gpus;
+use crate::launch::THREADS_VARIABLE;
 
 impl Loader {
     /// The GPU on which a built-in model trains. `None` for a program, and for a model that has not asked for a GPU.

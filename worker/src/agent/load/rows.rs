@@ -10,6 +10,9 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::StartOrder;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{Digest, Slot};
+use bonfire_runtime::machine;
+use bonfire_runtime::protocol::frames::{LocalBlob, LocalData, RemoteData};
+use bonfire_runtime::protocol::specs::with_parameters;
 
 use super::folds::lacking_class;
 use super::pretrained::StoredPieces;
@@ -18,9 +21,6 @@ use crate::agent::blobs::cache::{Cache, Pin, share_for_rows};
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::on_cache;
 use crate::agent::blobs::server::BlobServer;
-use crate::machine;
-use crate::protocol::frames::{LocalBlob, LocalData, RemoteData};
-use crate::protocol::specs::with_parameters;
 
 /// Maximum size of a piece in memory, for all folds together. An attempt has two pieces at a time.
 const PIECE_MEMORY_MAX: u64 = 64 << 20;

@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use bonfire_domain::order::{SlotInfo, WorkerInfo, WorkerStatus};
 use bonfire_domain::session::{Session, SessionConfig};
+use bonfire_runtime::machine;
+use bonfire_runtime::machine::address::AddressFinder;
+use bonfire_runtime::machine::clock::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -25,9 +28,6 @@ use crate::agent::supervisor::SlotSupervisors;
 use crate::agent::unsent::Unsent;
 use crate::config::WorkerConfig;
 use crate::gpus::Gpu;
-use crate::machine;
-use crate::machine::address::AddressFinder;
-use crate::machine::clock::Clock;
 
 /// Maximum number of messages of each kind that wait for the main loop.
 const QUEUE_MAX: usize = 64;

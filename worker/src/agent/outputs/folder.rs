@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use bonfire_domain::outputs::Writer;
 use bonfire_domain::{AttemptId, Digest, WallMs};
 use bonfire_launch::files::remove_all;
+use bonfire_runtime::machine;
+use bonfire_runtime::protocol::spool::guest_lock;
 use bonfire_store::Lock;
 use serde::{Deserialize, Serialize};
 
 use super::list::entries;
 use super::permission::Permits;
-use crate::machine;
-use crate::protocol::spool::guest_lock;
 
 /// In the worker's data folder, beside `spool`.
 pub(super) const SET_ASIDE: &str = "outputs";

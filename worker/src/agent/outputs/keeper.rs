@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::outputs::{KEEP_SECONDS, Standing, Terms};
+use bonfire_runtime::machine::clock;
 
 use super::calls::ask_terms;
 use super::folder::{Folder, empty_trash};
 use super::permission::{Permission, Permits};
 use super::{Outputs, blocking};
-use crate::machine::clock;
 
 /// The pause between two rounds, and what each folder adds to it, since each costs the coordinator a call.
 const PAUSE: Duration = Duration::from_secs(3);

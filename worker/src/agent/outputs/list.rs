@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bonfire_domain::outputs::{RankPart, is_credentials};
-
-use super::folder::Folder;
-use crate::protocol::spool::{
+use bonfire_runtime::protocol::spool::{
     CHUNKS_PREFIX, HOME, RIVAL, SAVES, SHARDS, Version, checkpoint_names, checkpoint_sources,
     guest_lock, saved_versions, sent_files, stamp_of, work_folder,
 };
+
+use super::folder::Folder;
 
 /// The folder for checkpoints that did not reach the fleet: in the attempt's folder, and among the artifacts.
 pub(super) const UNSTORED: &str = "unstored-checkpoints";

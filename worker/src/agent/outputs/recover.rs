@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bonfire_domain::AttemptId;
+use bonfire_runtime::protocol::spool::{sent_files, work_folder};
 
 use super::folder::{Folder, Record, SET_ASIDE, TRASH_PREFIX, empty_trash};
 use super::list::{entries, name_of};
 use super::permission::{Permission, Permits};
-use crate::protocol::spool::{sent_files, work_folder};
 
 /// The start of the names of the folders with working directories.
 pub const TRIAL_PREFIX: &str = "trial-";

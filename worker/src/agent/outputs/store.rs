@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bonfire_domain::cluster::{NOT_KEPT_NOTES_MAX, list_names, not_kept_note};
 use bonfire_domain::outputs::{AttemptFacts, Delivery, FileSet, Terms, Writer};
 use bonfire_launch::secrets::secrets_of;
+use bonfire_runtime::machine::clock;
 
 use super::calls::{ask_terms, deliver};
 use super::choose::{Fate, Rules};
@@ -17,7 +18,6 @@ use super::permission::{Permission, Permits};
 use super::upload::{Refused, Uploader};
 use super::{Outputs, blocking, digest_of_secrets, unstored};
 use crate::agent::blobs::fetcher::FetchError;
-use crate::machine::clock;
 
 /// Smaller uploads need no room of their own on the coordinator's disk.
 const RESERVED_BYTES_MIN: u64 = 1 << 20;

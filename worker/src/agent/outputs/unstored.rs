@@ -8,6 +8,8 @@ use std::sync::Arc;
 use bonfire_domain::checkpoint::CheckpointManifest;
 use bonfire_domain::outputs::AttemptFacts;
 use bonfire_launch::files::{move_into, remove};
+use bonfire_runtime::protocol::draft::{Draft, PARTS};
+use bonfire_runtime::protocol::spool::{PackedCheckpoint, packed_checkpoints};
 
 use super::blocking;
 use super::folder::Folder;
@@ -15,8 +17,6 @@ use super::list::{UNSTORED, entries};
 use crate::agent::blobs::archive::restore;
 use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::publish::kept_files;
-use crate::protocol::draft::{Draft, PARTS};
-use crate::protocol::spool::{PackedCheckpoint, packed_checkpoints};
 
 /// What cannot be moved or unpacked stays, and is an output under another name.
 pub(super) async fn unpack_all(fetcher: &BlobFetcher, folder: &Folder, facts: &AttemptFacts) {

@@ -4,8 +4,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
 use bonfire_domain::fault::{AttemptEnd, Failure, LostCause, failed};
-
-use crate::protocol::ends::{LAST_LINES, NO_MEMORY};
+use bonfire_runtime::protocol::ends::{LAST_LINES, NO_MEMORY};
 
 /// Maximum length of the quoted log lines. If they are longer, the start is cut.
 const QUOTE_BYTES_MAX: usize = 2_000;

@@ -6,12 +6,12 @@
 use std::time::{Duration, Instant};
 
 use bonfire_domain::fault::AttemptEnd;
+use bonfire_runtime::machine::process::tree::send;
+use bonfire_runtime::protocol::frames::{ExecutorMessage, ExecutorOrder};
 use nix::sys::signal::Signal;
 
 use super::cause::KillReason;
 use super::{CurrentAttempt, SlotState};
-use crate::machine::process::tree::send;
-use crate::protocol::frames::{ExecutorMessage, ExecutorOrder};
 
 /// How long an executor that must end may neither store nor send anything: if it runs a program, and otherwise.
 const PROGRAM_SILENT_MAX: Duration = Duration::from_secs(60);

@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 
 use bonfire_domain::WallMs;
 use bonfire_domain::metric::LogLine;
-
-use crate::protocol::ends::LAST_LINES;
+use bonfire_runtime::protocol::ends::LAST_LINES;
 
 /// Longer lines are cut. With the mark and the rank of a process, a line is still shorter than `LOG_LINE_BYTES_MAX`.
 const LINE_BYTES_MAX: usize = 4_000;

@@ -7,6 +7,11 @@ use std::time::Duration;
 
 use bonfire_domain::WallMs;
 use bonfire_domain::metric::LogLine;
+use bonfire_runtime::machine::clock;
+use bonfire_runtime::machine::process::memory;
+use bonfire_runtime::protocol::frames::{
+    Decoder, ExecutorMessage, ExecutorOrder, FrameError, encode,
+};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,10 +20,7 @@ use tokio::time::Instant;
 
 use super::lines::Lines;
 use super::spawn::Spawner;
-use crate::machine::clock;
-use crate::machine::process::memory;
-use crate::protocol::frames::{Decoder, ExecutorMessage, ExecutorOrder, FrameError, encode};
-use crate::protocol::launch::Launch;
+use crate::launch::Launch;
 
 /// Maximum number of bytes that are read from a pipe at once.
 const READ_BYTES: usize = 64 << 10;

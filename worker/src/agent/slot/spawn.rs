@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::{SlotConfig, SlotEvents, SlotOrder, run_slot};
-use crate::protocol::launch::Launch;
+use crate::launch::Launch;
 
 /// Maximum number of orders that wait for the task of a slot.
 const ORDERS_MAX: usize = 16;

@@ -3,9 +3,8 @@
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use bonfire_runtime::machine::process::memory;
 use nix::unistd::{SysconfVar, sysconf};
-
-use crate::machine::process::memory;
 
 /// Time between two points of the metrics `system.*`.
 const INTERVAL: Duration = Duration::from_secs(15);

@@ -7,16 +7,16 @@ use bonfire_domain::metric::LogLine;
 use bonfire_domain::spec::{AttemptLimits, Millis};
 use bonfire_domain::stacks::{ProcessStack, describe};
 use bonfire_launch::secrets::secrets_of;
+use bonfire_runtime::machine::clock;
+use bonfire_runtime::machine::process::memory;
+use bonfire_runtime::machine::process::tree::descendants;
+use bonfire_runtime::protocol::container;
+use bonfire_runtime::protocol::frames::{Begin, ExecutorOrder};
+use bonfire_runtime::protocol::spool::work_folder;
 
 use super::cause::KillReason;
 use super::{CurrentAttempt, Limits, SlotEvent, SlotOrder, SlotState};
 use crate::agent::stacks::collect_stacks;
-use crate::machine::clock;
-use crate::machine::process::memory;
-use crate::machine::process::tree::descendants;
-use crate::protocol::container;
-use crate::protocol::frames::{Begin, ExecutorOrder};
-use crate::protocol::spool::work_folder;
 
 /// A process that uses less of a core is waiting.
 const BUSY_PERCENT_MIN: f64 = 10.0;
@@ -45,8 +45,8 @@ impl RunningProgram {
 
     /// Must be called if an executor has died during an attempt. Forks have the variables of the preloader, and not those of their trial.
     pub fn remove_preloader(&self, executor: u32) {
-        let folder = crate::protocol::spool::preloader_folder(&self.spool, executor);
-        crate::protocol::leftovers::kill_leftovers(&folder);
+        let folder = bonfire_runtime::protocol::spool::preloader_folder(&self.spool, executor);
+        bonfire_runtime::protocol::leftovers::kill_leftovers(&folder);
         // The next start of the worker deletes what is left, with the rights of its user.
         if !self.has_account {
             let _ = std::fs::remove_dir_all(&folder);

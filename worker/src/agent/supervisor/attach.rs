@@ -4,6 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use bonfire_domain::id::AttemptId;
+use bonfire_runtime::machine::random;
+use bonfire_runtime::protocol::attach::relay;
+use bonfire_runtime::protocol::frames::{BlobSocket, ExecutorOrder};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
@@ -11,9 +14,6 @@ use tokio::time::timeout;
 
 use super::SlotSupervisors;
 use crate::agent::slot::SlotOrder;
-use crate::machine::random;
-use crate::protocol::attach::relay;
-use crate::protocol::frames::{BlobSocket, ExecutorOrder};
 
 /// An executor only answers while its program runs or waits for a client, and not during `setup`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

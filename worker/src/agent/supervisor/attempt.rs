@@ -11,6 +11,7 @@ use bonfire_domain::order::{Listening, Loading, Unreachable, WorkerEvent};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::spec::{Millis, Spec};
 use bonfire_domain::{AttemptId, Slot};
+use bonfire_runtime::protocol::frames::WrittenCheckpoint;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::health::Diagnosis;
@@ -23,7 +24,6 @@ use crate::agent::blobs::server::BlobServer;
 use crate::agent::load::{DataFiles, LoadProgress, Loader};
 use crate::agent::outputs::TrialFolder;
 use crate::agent::slot::Limits;
-use crate::protocol::frames::WrittenCheckpoint;
 
 /// An executor that waits for space repeats that more often.
 const NO_SPACE_VALID: Duration = Duration::from_secs(3);

@@ -5,12 +5,12 @@ use std::time::Instant;
 use bonfire_domain::order::{Activity, Unreachable, WorkerEvent};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
+use bonfire_runtime::protocol::frames::ExecutorMessage;
 
 use super::SlotSupervisors;
 use super::attempt::{checkpoint_input, event_input};
 use crate::agent::blobs::remove;
 use crate::agent::slot::SlotEvent;
-use crate::protocol::frames::ExecutorMessage;
 
 impl SlotSupervisors {
     pub(in crate::agent) fn handle_event(

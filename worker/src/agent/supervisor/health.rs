@@ -5,11 +5,11 @@ use std::time::Duration;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::metric::LogLine;
 use bonfire_domain::{AttemptId, Slot};
+use bonfire_runtime::machine::clock;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{SlotSupervisor, SlotSupervisors, TaskResult};
 use crate::agent::link::SharedReports;
-use crate::machine::clock;
 
 /// An earlier coordinator does not know about trouble, and sends a trial again at once. So each further one in a row waits twice as long for
 /// the trouble to end, up to about a minute.

@@ -6,13 +6,13 @@ use bonfire_domain::order::WorkerEvent;
 use bonfire_domain::reason::FILLED_DISK;
 use bonfire_domain::session::{Session, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
+use bonfire_runtime::machine::clock;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::attempt::event_input;
 use super::{SlotSupervisors, TaskResult};
 use crate::agent::outputs::{Filler, Report};
-use crate::machine::clock;
 
 /// The task that stores the outputs of an attempt.
 pub(super) struct Keeping {

@@ -10,13 +10,13 @@ use bonfire_domain::outputs::Writer;
 use bonfire_domain::search::Goal;
 use bonfire_domain::session::SessionInput;
 use bonfire_domain::{AttemptId, Slot};
+use bonfire_runtime::protocol::frames::WrittenCheckpoint;
 use serde::{Deserialize, Serialize};
 
 use super::SlotSupervisors;
 use super::attempt::ActiveAttempt;
 use super::health::Diagnosis;
 use crate::agent::outputs::{Folder, TrialFolder, own_trial_folder};
-use crate::protocol::frames::WrittenCheckpoint;
 
 /// An attempt whose end is not reported yet. See [`ActiveAttempt`] for the fields.
 #[derive(Serialize, Deserialize)]

@@ -11,6 +11,8 @@ use bonfire_domain::metric::LogLine;
 use bonfire_domain::order::{Uploading, WorkerEvent};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
+use bonfire_runtime::machine::clock;
+use bonfire_runtime::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::attempt::{ActiveAttempt, checkpoint_input, event_input};
@@ -19,8 +21,6 @@ use super::{SlotSupervisors, TaskResult, send_order};
 use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::{publish, remove};
 use crate::agent::slot::SlotOrder;
-use crate::machine::clock;
-use crate::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 
 /// Shorter uploads are not shown.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);

@@ -7,13 +7,13 @@ use bonfire_domain::session::SessionInput;
 use bonfire_domain::spec::AttemptLimits;
 use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Slot};
+use bonfire_runtime::machine::clock;
 use tokio::sync::oneshot;
 
 use super::attempt::event_input;
 use super::{SlotSupervisors, send_order};
 use crate::agent::slot::{SlotOrder, Usage};
 use crate::gpus::Reading;
-use crate::machine::clock;
 
 impl SlotSupervisors {
     pub(super) fn report_usage(&mut self, slot: Slot, id: AttemptId, usage: &Usage) {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bonfire_data::Loader;
 use bonfire_domain::batch::Batch;
 use bonfire_domain::fault::AttemptEnd;
+use bonfire_runtime::executor::trial::Trial;
 
 use super::model_data::from_data_error;
-use crate::executor::trial::Trial;
 
 /// Time between two checks whether the attempt must end.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

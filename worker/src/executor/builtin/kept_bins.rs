@@ -4,10 +4,10 @@ use bonfire_domain::Digest;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::spec::TreeMethod;
 use bonfire_engine::{BinnedRows, RoundTrainer};
+use bonfire_runtime::executor::trial::Trial;
 
 use super::model_data::{EvalSplit, ModelData};
 use super::train::from_train_error;
-use crate::executor::trial::Trial;
 
 /// It only has the rows of one trial: one entry, or one for each fold.
 #[derive(Default)]

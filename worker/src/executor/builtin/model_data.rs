@@ -16,10 +16,11 @@ use bonfire_domain::dataset::{BLOCK_ROWS, PreparedManifest, PreparedPart};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
 use bonfire_domain::validate::{batches_per_epoch, outputs_of, validate_prepared};
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::protocol::frames::{LocalBlob, LocalData};
 
 use super::batches;
-use crate::executor::trial::Trial;
-use crate::protocol::frames::{LocalBlob, LocalData};
+use super::fleet_blobs::FleetBlobs;
 
 /// The training, validation or test rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +85,7 @@ impl ModelData {
                     disk_bytes: from.disk_bytes,
                     folder: from.folder.clone(),
                 };
-                let blobs = Arc::new(from.socket.clone());
+                let blobs = Arc::new(FleetBlobs(from.socket.clone()));
                 let rows = RemotePart::new(&manifest, part, blobs, limits)?;
                 let cached = by_digest(&from.cached);
                 *remote = Some(Arc::new(

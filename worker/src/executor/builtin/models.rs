@@ -17,6 +17,8 @@ use bonfire_engine::step::{add_shards, each_shard, train_step};
 use bonfire_engine::{
     AnyTrainer, GradientTrainer, MetricName, Snapshot, StepReport, TrainError, TrainerConfig, build,
 };
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::protocol::frames::LocalData;
 
 use super::batches;
 use super::kept_bins::KeptBins;
@@ -24,8 +26,6 @@ use super::model_data::{EvalSplit, ModelData, from_data_error};
 use super::predictions::Predictions;
 use super::train::from_train_error;
 use super::training_group::TrainingGroup;
-use crate::executor::trial::Trial;
-use crate::protocol::frames::LocalData;
 
 pub(super) struct Models {
     models: Vec<Model>,

@@ -5,10 +5,9 @@ use std::time::Duration;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::metric::Point;
 use bonfire_domain::spec::Millis;
-
-use crate::executor::trial::{Position, Trial};
-use crate::machine::clock;
-use crate::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
+use bonfire_runtime::executor::trial::{Position, Trial};
+use bonfire_runtime::machine::clock;
+use bonfire_runtime::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 
 /// Runs the epochs after the checkpoint, up to the target epoch, with one step each.
 ///

@@ -8,9 +8,9 @@ use std::ops::Range;
 use bonfire_domain::batch::{Batch, Target};
 use bonfire_domain::dataset::{InputShape, OutputShape};
 use bonfire_domain::fault::AttemptEnd;
+use bonfire_runtime::executor::trial::Trial;
 
 use super::model_data::{EvalSplit, ModelData};
-use crate::executor::trial::Trial;
 
 type Batches<'a> = Box<dyn Iterator<Item = Result<Batch, AttemptEnd>> + 'a>;
 

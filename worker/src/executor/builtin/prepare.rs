@@ -13,12 +13,13 @@ use bonfire_data::{DataError, Division, FeatureJob, Part, Progress, prepare_from
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetManifest, Preparation, PreparedManifest};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_runtime::executor::outbox::Outbox;
+use bonfire_runtime::protocol::ends::damaged_dataset;
+use bonfire_runtime::protocol::frames::{ExecutorMessage, PrepareOrder};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
+use super::fleet_blobs::FleetBlobs;
 use super::model_data::{by_digest, from_data_error, path_of};
-use crate::executor::outbox::Outbox;
-use crate::protocol::ends::damaged_dataset;
-use crate::protocol::frames::{ExecutorMessage, PrepareOrder};
 
 /// Time between two reports of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -126,7 +127,8 @@ impl Task {
         };
         let to_json =
             |manifest: PreparedManifest| serde_json::to_string(&manifest).map_err(json_error);
-        let out = order.socket.output();
+        let blobs = FleetBlobs(order.socket.clone());
+        let out = blobs.output();
         let prepared = if preparation.computes_features() {
             let wanted = FeatureJob {
                 dataset,
@@ -136,7 +138,7 @@ impl Task {
             };
             features::compute(order, wanted, outbox, progress).and_then(to_json)
         } else if let Some((division, part)) = &divided {
-            let result = division.run(*part, &path, &order.socket, out, progress);
+            let result = division.run(*part, &path, &blobs, out, progress);
             result.map_err(|error| match error {
                 DataError::Download(e) if e.kind() == io::ErrorKind::NotFound => damaged_dataset(e),
                 error => from_data_error(error),

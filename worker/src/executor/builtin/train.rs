@@ -14,6 +14,9 @@ use bonfire_domain::metric::{Point, ROWS_COMPLETE, ROWS_COUNTED, TEST_PREFIX};
 use bonfire_domain::numerics::{self, is_repeatable, is_same};
 use bonfire_domain::spec::{DeviceSpec, MODEL_PARAMETERS};
 use bonfire_engine::{StepReport, TrainError};
+use bonfire_runtime::executor::trial::{Position, Trial};
+use bonfire_runtime::machine::clock;
+use bonfire_runtime::protocol::ends::before_uploads;
 
 use super::epoch_totals::EpochTotals;
 use super::hold::wait_while_held;
@@ -22,9 +25,6 @@ use super::model_data::EvalSplit;
 use super::models::Models;
 use super::training_group::TrainingGroup;
 use crate::executor::checkpoint_files::{self, LoadError};
-use crate::executor::trial::{Position, Trial};
-use crate::machine::clock;
-use crate::protocol::ends::before_uploads;
 pub(in crate::executor) use failure::from_train_error;
 use objective::explain_missing;
 

@@ -10,15 +10,14 @@ use std::net::TcpListener;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use balance::Measurement;
 use bonfire_collective::{Division, Group, GroupError, Identity, Member, Sums};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::Peer;
 use bonfire_engine::{DeviceSums, ShardGradient, StepReport, TrainError, all_reduce_int8};
-
-use crate::executor::peers;
-use crate::executor::trial::Trial;
-use crate::protocol::frames::MemberInfo;
-use balance::Measurement;
+use bonfire_runtime::executor::peers;
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::protocol::frames::MemberInfo;
 
 /// After an error, how long to wait for a new member list from the coordinator before connecting to the same workers again.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);

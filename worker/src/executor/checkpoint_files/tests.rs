@@ -2,8 +2,9 @@
 #![allow(clippy::unwrap_used)]
 use bonfire_engine::Saved;
 
+use bonfire_runtime::protocol::frames::LocalBlob;
+
 use super::*;
-use crate::protocol::frames::LocalBlob;
 
 fn manifest() -> CheckpointManifest {
     CheckpointManifest {

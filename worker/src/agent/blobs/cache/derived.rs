@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::Digest;
 use bonfire_launch::files::remove_all;
+use bonfire_runtime::machine;
 
 use super::{Cache, digest_of};
-use crate::machine;
 
 /// The file in a folder that says how many bytes the folder counts for, so that nobody has to add them up.
 const SIZE_FILE: &str = "bytes";

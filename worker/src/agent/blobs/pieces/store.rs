@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bonfire_domain::Digest;
+use bonfire_runtime::machine;
 use tokio::sync::watch;
 
 use crate::agent::blobs::cache::{Cache, Pin};
-use crate::machine;
 
 /// A segment has this share of the cache, but at most [`SEGMENT_BYTES_MAX`].
 const SEGMENTS_MIN: u64 = 16;

@@ -8,11 +8,13 @@ use bonfire_data::{ImportOptions, import, prepare};
 use bonfire_domain::dataset::{DatasetFile, Preparation};
 use bonfire_domain::order::StartOrder;
 use bonfire_domain::{Attempt, AttemptId, Slot, SweepId, TrialId, spec};
+use bonfire_runtime::executor::inbox::Inbox;
+use bonfire_runtime::executor::outbox::Outbox;
+use bonfire_runtime::protocol::frames::{
+    Begin, Decoder, ExecutorMessage, ExecutorOrder, LocalBlob,
+};
 
 use super::*;
-use crate::executor::inbox::Inbox;
-use crate::executor::outbox::Outbox;
-use crate::protocol::frames::{Begin, Decoder, ExecutorMessage, ExecutorOrder, LocalBlob};
 
 const SPEC: &str = "
 kind: sweep

@@ -6,13 +6,14 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::DeviceSpec;
 use bonfire_engine::pretrained::Frozen;
 use bonfire_engine::{BatchInput, TrainError};
+use bonfire_runtime::executor::outbox::Outbox;
+use bonfire_runtime::protocol::frames::{ExecutorMessage, LocalGpu, PrepareOrder};
 
+use crate::executor::builtin::fleet_blobs::FleetBlobs;
 use crate::executor::builtin::hold::wait_while_held;
 use crate::executor::builtin::model_data::from_data_error;
 use crate::executor::builtin::train::from_train_error;
-use crate::executor::outbox::Outbox;
 use crate::gpus::check::relative_difference;
-use crate::protocol::frames::{ExecutorMessage, LocalGpu, PrepareOrder};
 
 /// Maximum relative difference between the features of a GPU and of the CPU. It is far above the rounding of TF32.
 const DIFFERENCE_MAX: f64 = 0.1;
@@ -52,7 +53,7 @@ pub(super) fn compute(
         pieces += 1;
         wait_while_held(pieces, || false);
     };
-    let out = order.socket.output();
+    let out = FleetBlobs(order.socket.clone()).output();
     let whole = match part {
         Some(number) => {
             prepare_feature_piece(features, number, out, &mut compute, &mut store, progress)

@@ -4,11 +4,11 @@ use std::thread::JoinHandle;
 
 use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_runtime::machine::process::lower_priority;
+use bonfire_runtime::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 
 use super::{Evaluation, Training, from_train_error};
 use crate::executor::checkpoint_files;
-use crate::machine::process::lower_priority;
-use crate::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 
 /// Added to the niceness of the thread that writes checkpoints.
 const WRITER_NICE: i32 = 9;

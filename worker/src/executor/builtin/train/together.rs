@@ -4,12 +4,12 @@ use bonfire_collective::GroupError;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::LARGE_MODEL_PARAMETERS;
 use bonfire_engine::StepReport;
+use bonfire_runtime::executor::trial::Position;
 use serde::{Deserialize, Serialize};
 
 use super::{Training, from_train_error};
 use crate::executor::builtin::epoch_totals::EpochTotals;
 use crate::executor::checkpoint_files::ChunkReader;
-use crate::executor::trial::Position;
 
 /// What a worker that is behind gets from another one, besides the models.
 #[derive(Serialize, Deserialize)]

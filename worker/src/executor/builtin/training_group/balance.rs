@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bonfire_collective::StepTimes;
 use bonfire_domain::pace::Pace;
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::protocol::frames::ExecutorMessage;
 
 use super::{TIMES_TAG, TrainingGroup};
-use crate::executor::trial::Trial;
-use crate::protocol::frames::ExecutorMessage;
 
 /// The first measurement takes this many steps, and no other one takes fewer.
 const STEPS_MIN: u64 = 3;

@@ -1,0 +1,244 @@
+//! Serves the clients of a running program: that of an interactive job, `trial exec` and `trial forward`.
+
+use std::io;
+use std::net::{Shutdown, TcpStream};
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::Builder;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_launch::variables::METRICS;
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::machine::process::details::open_files;
+use bonfire_runtime::machine::process::tree;
+use bonfire_runtime::machine::sockets;
+use bonfire_runtime::protocol::attach::{CLIENT_AWAY_MAX, FromTrial, Open, Terminal};
+use nix::sys::signal::Signal;
+
+use super::console::{Client, Console};
+use super::{READ_INTERVAL, Run};
+
+/// The most streams of one trial at a time.
+const CLIENTS_MAX: usize = 256;
+/// The time between SIGHUP and SIGKILL.
+const HANGUP_GRACE: Duration = Duration::from_secs(5);
+const NOT_REPEATED: &str = "it was interrupted, and an interactive job is never repeated";
+
+type Request = (Arc<Client>, Open);
+
+/// Threads read the first frame of each client. Only the thread of the attempt acts on it, so nothing starts after the attempt's end.
+pub(super) struct Clients {
+    requests: (Sender<Request>, Receiver<Request>),
+    served: Vec<std::sync::Weak<Client>>,
+    /// For an interactive job, with the time at which its client was last seen.
+    job: Option<(Arc<Console>, Instant)>,
+    hung_up: Option<Instant>,
+}
+
+impl Clients {
+    pub fn new() -> Clients {
+        Clients {
+            requests: channel(),
+            served: Vec::new(),
+            job: None,
+            hung_up: None,
+        }
+    }
+
+    pub fn has_terminal(&self) -> bool {
+        self.job.iter().any(|(console, _)| console.has_terminal())
+    }
+
+    fn next(&self, trial: &Trial<'_>) -> Option<Request> {
+        for socket in trial.inbox.take_clients() {
+            let requests = self.requests.0.clone();
+            // After an error, the client sees its stream end.
+            let _ = Builder::new().spawn(move || {
+                Client::connect(&socket).map(|request| requests.send(request).is_ok())
+            });
+        }
+        self.requests.1.try_recv().ok()
+    }
+
+    /// Starts an interactive job when its client has come, and returns the id of the process.
+    pub fn start_job(&mut self, trial: &Trial<'_>, command: Command) -> io::Result<u32> {
+        let since = Instant::now();
+        while trial.requested_end().is_none() && since.elapsed() < CLIENT_AWAY_MAX {
+            match self.next(trial) {
+                Some((client, Open::Job(terminal))) => {
+                    let (console, child) = Console::start(command, terminal.as_ref(), client)?;
+                    self.job = Some((console, Instant::now()));
+                    return Ok(child.id());
+                }
+                Some((_, Open::Again)) => return Err(io::Error::other(NOT_REPEATED)),
+                _ => std::thread::sleep(READ_INTERVAL),
+            }
+            trial.report_progress();
+        }
+        Err(io::Error::other("its client has gone"))
+    }
+
+    /// Must be called when all processes have ended. Corrects the end of an interactive job.
+    pub fn finish(
+        &self,
+        trial: &Trial<'_>,
+        status: Option<ExitStatus>,
+        end: AttemptEnd,
+    ) -> AttemptEnd {
+        let Some((console, _)) = &self.job else {
+            return end;
+        };
+        let since = Instant::now();
+        console.finish(status, || {
+            trial.requested_end().is_some() && since.elapsed() > HANGUP_GRACE
+        });
+        match end {
+            AttemptEnd::Yielded => failed(Failure::Command, NOT_REPEATED),
+            _ if self.hung_up.is_some() && trial.requested_end().is_none() => {
+                failed(Failure::Command, "its client has gone")
+            }
+            end => end,
+        }
+    }
+}
+
+impl Run<'_> {
+    /// Must be called regularly while the program runs.
+    pub(super) fn serve_clients(&mut self) {
+        while let Some((client, open)) = self.started.clients.next(self.trial) {
+            self.started
+                .clients
+                .served
+                .retain(|other| other.strong_count() > 0);
+            self.started.clients.served.push(Arc::downgrade(&client));
+            let own = Arc::clone(&client);
+            let clients = &self.started.clients;
+            let served = match (open, &clients.job) {
+                _ if clients.served.len() > CLIENTS_MAX => Err(io::Error::other(format!(
+                    "it has {CLIENTS_MAX} connections, the maximum"
+                ))),
+                (Open::Exec(words, terminal), _) => self.exec(&words, terminal.as_ref(), own),
+                (Open::Port(port), _) => self.forward(port, own),
+                (_, Some((console, _))) if console.has_terminal() => console.serve(own),
+                _ => Err(io::Error::other("it has no terminal")),
+            };
+            if let Err(error) = served {
+                client.send(&FromTrial::Refused(error.to_string()));
+            }
+        }
+        let Clients {
+            job: Some((console, seen)),
+            hung_up,
+            ..
+        } = &mut self.started.clients
+        else {
+            return;
+        };
+        self.trial.report_progress();
+        let has_client = console.has_client();
+        if has_client {
+            *seen = Instant::now();
+        }
+        let processes = || self.started.child.rest();
+        let is_over = match self.trial.requested_end() {
+            // Commands get SIGTERM and their time to save. Interactive shells ignore SIGTERM, so they are left over.
+            Some(_) => console.has_terminal() && processes().into_iter().all(super::end::is_shell),
+            // Only a terminal can be taken up again: a pipe would lack bytes.
+            None => (!has_client && !console.has_terminal()) || seen.elapsed() > CLIENT_AWAY_MAX,
+        };
+        if is_over {
+            hang_up(hung_up, &processes());
+        }
+    }
+
+    fn exec(
+        &self,
+        words: &[String],
+        terminal: Option<&Terminal>,
+        client: Arc<Client>,
+    ) -> io::Result<()> {
+        let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        if self.program.image.is_some() {
+            return Err(io::Error::other("trial exec cannot enter a container"));
+        }
+        let mut command = self.started.variables.command(program);
+        // What this command reports or saves is not the trial's.
+        command
+            .args(arguments)
+            .current_dir(&self.started.folder.work)
+            .env(METRICS, self.trial.begin.spool.join("ignored.jsonl"));
+        command
+            .env_remove("BONFIRE_OBSERVE")
+            .env_remove("BONFIRE_SAVES")
+            .env_remove("MLFLOW_RUN_ID");
+        self.started.cores.restrict(&mut command);
+        let (console, mut child) = Console::start(command, terminal, client)
+            .map_err(|error| io::Error::other(format!("cannot start {program:?}: {error}")))?;
+        let wait = move || {
+            let mut hung_up = None;
+            // At the end of the attempt, another thread takes the status.
+            while let Ok(None) = child.try_wait() {
+                if !console.has_client() {
+                    hang_up(
+                        &mut hung_up,
+                        &[tree::descendants(child.id()), vec![child.id()]].concat(),
+                    );
+                }
+                std::thread::sleep(READ_INTERVAL);
+            }
+            // A job in the background may keep the terminal open.
+            let since = Instant::now();
+            console.finish(child.try_wait().ok().flatten(), || {
+                console.has_terminal() && since.elapsed() > HANGUP_GRACE
+            });
+        };
+        Builder::new().spawn(wait).map(drop)
+    }
+
+    fn forward(&self, port: u16, client: Arc<Client>) -> io::Result<()> {
+        let open: Vec<_> = self
+            .started
+            .child
+            .rest()
+            .into_iter()
+            .flat_map(open_files)
+            .map(|(_, target)| target)
+            .collect();
+        let mut listeners = sockets::all()
+            .into_iter()
+            .filter(|socket| socket.local.port() == port && socket.remote.port() == 0);
+        let own = listeners
+            .find(|socket| open.contains(&PathBuf::from(format!("socket:[{}]", socket.inode))));
+        let own = own.ok_or_else(|| {
+            io::Error::other(format!("none of its processes listens on port {port}"))
+        })?;
+        // Linux takes an address such as 0.0.0.0 for the loopback address.
+        let server = TcpStream::connect_timeout(&own.local, HANGUP_GRACE)?;
+        server.set_nodelay(true)?;
+        client.send(&FromTrial::Ready);
+        let input = client.stream.try_clone()?;
+        let to_server = server.try_clone()?;
+        Builder::new().spawn(move || {
+            io::copy(&mut &input, &mut &to_server).and(to_server.shutdown(Shutdown::Write))
+        })?;
+        Builder::new()
+            .spawn(move || {
+                io::copy(&mut &server, &mut &client.stream)
+                    .and(client.stream.shutdown(Shutdown::Both))
+            })
+            .map(drop)
+    }
+}
+
+fn hang_up(since: &mut Option<Instant>, processes: &[u32]) {
+    let signal = match *since {
+        None => Signal::SIGHUP,
+        Some(since) if since.elapsed() > HANGUP_GRACE => Signal::SIGKILL,
+        Some(_) => return,
+    };
+    since.get_or_insert_with(Instant::now);
+    processes.iter().for_each(|pid| tree::send(*pid, signal));
+}

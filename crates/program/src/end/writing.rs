@@ -1,0 +1,113 @@
+//! Notices whether a program is writing something large, such as a checkpoint.
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use bonfire_runtime::machine::process::details::open_files;
+use bonfire_runtime::machine::process::tree::descendants;
+use bonfire_runtime::machine::written;
+
+/// Minimum time between two looks. With many files, the pause is `PAUSE_FACTOR` times as long as a look.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const PAUSE_FACTOR: u32 = 4;
+/// Logs grow by less within `CHANGE_TIME`.
+const CHANGE_BYTES_MIN: u64 = 1 << 20;
+const CHANGE_TIME: Duration = Duration::from_secs(4);
+
+pub(super) struct Writing {
+    folders: Vec<PathBuf>,
+    /// Whether the files count that the program has open. A user's folder may be huge, and others write to it, too.
+    pub follows_open_files: bool,
+    /// The size of all files and the time, at the last looks.
+    looks: VecDeque<(u64, Instant)>,
+    next_look: Option<Instant>,
+    has_compared: bool,
+    last_write: Option<Instant>,
+}
+
+impl Writing {
+    pub fn new(folders: Vec<PathBuf>) -> Writing {
+        Writing {
+            folders,
+            looks: VecDeque::new(),
+            next_look: None,
+            has_compared: false,
+            follows_open_files: false,
+            last_write: None,
+        }
+    }
+
+    /// When the size of the files was last seen to change. Until that is known, it is assumed that it does.
+    pub fn last_write(&mut self) -> Option<Instant> {
+        let now = Instant::now();
+        if self.next_look.is_none_or(|next| now >= next) {
+            let bytes = self.size();
+            self.next_look = Some(Instant::now() + LOOK_INTERVAL.max(now.elapsed() * PAUSE_FACTOR));
+            self.add_look(bytes, Instant::now());
+        }
+        let assumed = (!self.has_compared).then(Instant::now);
+        self.last_write.or(assumed)
+    }
+
+    fn add_look(&mut self, bytes: u64, now: Instant) {
+        // At first, a small change may be the beginning of a slow write.
+        let is_clear =
+            |(before, time): &(u64, Instant)| *before == bytes || now - *time >= CHANGE_TIME;
+        self.has_compared |= self.looks.iter().any(is_clear);
+        let has_changed = |(before, _): &(u64, Instant)| before.abs_diff(bytes) >= CHANGE_BYTES_MIN;
+        if self.looks.iter().any(has_changed) {
+            self.last_write = Some(now);
+            self.has_compared = true;
+            self.looks.clear();
+        }
+        self.looks.retain(|(_, time)| now - *time < CHANGE_TIME);
+        self.looks.push_back((bytes, now));
+    }
+
+    fn size(&self) -> u64 {
+        let walk = |folder| {
+            ignore::WalkBuilder::new(folder)
+                .standard_filters(false)
+                .build()
+        };
+        let entries = self.folders.iter().flat_map(walk).flatten();
+        let sizes = entries.filter_map(|entry| written::bytes(entry.path()));
+        let processes = self
+            .follows_open_files
+            .then(|| descendants(std::process::id()));
+        let open = processes.into_iter().flatten().flat_map(|pid| {
+            let ids = written::by_process(pid);
+            open_files(pid)
+                .filter(move |(_, path)| written::id(path).is_some_and(|id| ids.contains(&id)))
+        });
+        sizes
+            .chain(open.filter_map(|(_, path)| written::bytes(&path)))
+            .sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_disk_counts_as_writing_and_a_log_does_not() {
+        for (bytes_per_look, expected) in [(200_000, true), (50_000, false)] {
+            let mut writing = Writing::new(Vec::new());
+            let start = Instant::now();
+            for look in 0..100 {
+                assert!(look > 3 || !writing.has_compared);
+                writing.add_look(
+                    u64::from(look) * bytes_per_look,
+                    start + LOOK_INTERVAL * look,
+                );
+            }
+            assert!(writing.has_compared);
+            assert_eq!(
+                writing.last_write > Some(start + LOOK_INTERVAL * 90),
+                expected
+            );
+        }
+    }
+}

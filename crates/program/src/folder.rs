@@ -1,0 +1,270 @@
+//! The files of an attempt that runs a program: working directory, data, and those with which it communicates.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+
+use bonfire_launch::files::{move_into, remove};
+use bonfire_runtime::protocol::draft::{UNPACKED, UNPACKED_BESIDE};
+use bonfire_runtime::protocol::frames::LocalBlob;
+use bonfire_runtime::protocol::spool::{
+    HOME, SAVES, SHARDS, guest_lock, metrics_file, work_folder,
+};
+use bonfire_store::Lock;
+use serde::{Deserialize, Serialize};
+
+/// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. Its files become further parts of the checkpoint, and are restored
+/// to the same paths in the working directory.
+pub(super) const BESIDE: &str = ".beside";
+/// Name of the file among them that contains an [`Origin`].
+const ORIGIN: &str = ".bonfire-checkpoint.json";
+
+/// Where a program has written a checkpoint that `checkpoint.files` names. Paths are relative to the working directory.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Origin {
+    pub path: PathBuf,
+    /// The best checkpoint so far, and its value.
+    pub best: Option<(PathBuf, f64)>,
+    /// Set if each process has written a file or folder like `path`. The checkpoint is a folder with all of them, from below this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<PathBuf>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delays: Option<Delays>,
+    /// What `timeline.rs` has learned of the training loop. A start with one epoch left cannot learn that again.
+    pub loop_sites: BTreeSet<i64>,
+    pub usual_values: Option<usize>,
+    pub has_assumed: bool,
+    /// The absolute working directories of all starts so far.
+    pub folders: BTreeSet<PathBuf>,
+}
+
+/// How long after a checkpoint the program has begun further files, and reported its value if that came later.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Delays {
+    pub further: Duration,
+    pub validation: Option<Duration>,
+}
+
+impl Origin {
+    pub fn write(&self, beside: &Path) -> io::Result<()> {
+        fs::create_dir_all(beside)?;
+        fs::write(beside.join(ORIGIN), serde_json::to_vec(self)?)
+    }
+
+    /// Reads and deletes the restored file, if there is one.
+    fn take(beside: &Path) -> io::Result<Option<Origin>> {
+        let Ok(json) = fs::read(beside.join(ORIGIN)) else {
+            return Ok(None);
+        };
+        fs::remove_file(beside.join(ORIGIN))?;
+        let is_inside = |origin: &Origin| {
+            origin.path.file_name().is_some()
+                && origin.parent.iter().all(|p| origin.path.starts_with(p))
+                && origin
+                    .path
+                    .components()
+                    .all(|part| matches!(part, Component::Normal(_)))
+        };
+        let origin = serde_json::from_slice(&json).ok().filter(is_inside);
+        origin
+            .map(Some)
+            .ok_or_else(|| io::Error::other("its path is invalid"))
+    }
+}
+
+/// Paths of an attempt. All but the working directory are inside its spool folder.
+pub(super) struct Folder {
+    /// Working directory of the program.
+    pub work: PathBuf,
+    /// The same, unless the program runs in its user's folder. bonfire only writes to this one.
+    pub private: PathBuf,
+    pub params: PathBuf,
+    pub metrics: PathBuf,
+    /// Appears when the program should save and end.
+    pub stop: PathBuf,
+    /// The folder for copies of files that become checkpoints.
+    pub saves: PathBuf,
+    /// The folder in which the files of several processes are collected for a checkpoint.
+    pub shards: PathBuf,
+    pub data: PathBuf,
+    /// The file to which PyTorch writes the error of a failed process.
+    pub error: PathBuf,
+    /// The home folder in a container.
+    pub home: PathBuf,
+    spool: PathBuf,
+    /// Set if the working directory is that of another member. Keeps it from being deleted.
+    guest_lock: Option<File>,
+}
+
+impl Folder {
+    /// Creates empty folders. `trial_dir`: the one for the working directory. The agent has moved earlier files away.
+    pub fn make(spool: &Path, trial_dir: &Path) -> io::Result<Folder> {
+        let folder = Folder {
+            work: work_folder(trial_dir),
+            private: work_folder(trial_dir),
+            params: spool.join("params.json"),
+            metrics: metrics_file(spool),
+            stop: spool.join("stop"),
+            saves: spool.join(SAVES),
+            shards: spool.join(SHARDS),
+            data: spool.join("data"),
+            error: spool.join("error.json"),
+            home: spool.join(HOME),
+            spool: spool.to_owned(),
+            guest_lock: None,
+        };
+        fs::create_dir_all(&folder.saves)?;
+        fs::create_dir_all(&folder.work)?;
+        symlink(&folder.work, work_folder(spool))?;
+        File::create(guest_lock(trial_dir))?;
+        File::create(&folder.metrics)?;
+        Ok(folder)
+    }
+
+    /// Uses the working directory of another member instead.
+    pub fn work_in(&mut self, trial_dir: &Path) -> io::Result<()> {
+        self.guest_lock = Some(Lock::SHARED.waiting().take(&guest_lock(trial_dir))?);
+        self.work = work_folder(trial_dir);
+        self.private = work_folder(trial_dir);
+        fs::remove_file(work_folder(&self.spool))?;
+        symlink(&self.work, work_folder(&self.spool))
+    }
+
+    pub fn is_in_place(&self) -> bool {
+        self.work != self.private
+    }
+
+    /// Links the files of a dataset, in order.
+    pub fn link_data(&self, files: &[LocalBlob]) -> io::Result<()> {
+        fs::create_dir_all(&self.data)?;
+        for (i, file) in files.iter().enumerate() {
+            symlink(&file.path, self.data.join(format!("{i:05}.parquet")))?;
+        }
+        Ok(())
+    }
+
+    /// Takes the checkpoint that was unpacked for another member. Files for a working directory are copied, because
+    /// programs write into them; others are only linked.
+    ///
+    /// - `owns_work`: otherwise that member puts the files into the working directory.
+    pub fn take_checkpoint(&self, from_spool: &Path, owns_work: bool) -> io::Result<()> {
+        let both = |name: &str| (from_spool.join(name), self.spool.join(name));
+        let (saved, own_saved) = both(UNPACKED);
+        let (beside, own_beside) = both(UNPACKED_BESIDE);
+        // The first member on each worker has its own files, also if the machine has several workers.
+        if own_saved.exists() && owns_work {
+            return Ok(());
+        }
+        remove(&own_saved).and_then(|()| remove(&own_beside))?;
+        if owns_work && beside.exists() {
+            copy(&beside, &own_beside)?;
+        }
+        if !beside.join(ORIGIN).exists() {
+            copy_with(&saved, &own_saved, &link_file)
+        } else if owns_work {
+            copy(&saved, &own_saved)
+        } else {
+            fs::create_dir(&own_beside)?;
+            copy_file(&beside.join(ORIGIN), &own_beside.join(ORIGIN))
+        }
+    }
+
+    /// Returns the unpacked file or folder, or the folder with all of them if there are several. One that has an origin is
+    /// put back there.
+    pub fn place_checkpoint(&self) -> io::Result<(PathBuf, Option<Origin>)> {
+        let unpacked = self.spool.join(UNPACKED);
+        let beside = self.spool.join(UNPACKED_BESIDE);
+        let origin = Origin::take(&beside)?;
+        if beside.exists() {
+            move_into(&beside, &self.work)?;
+        }
+        let Some(origin) = origin else {
+            return Ok((only_entry(&unpacked)?, None));
+        };
+        let path = self.work.join(&origin.path);
+        if unpacked.exists() {
+            // The uploaded files may contain one from an earlier training.
+            if path.is_dir() {
+                remove(&path)?;
+            }
+            path.parent().map(fs::create_dir_all).transpose()?;
+            let to = origin.parent.as_ref().map(|parent| self.work.join(parent));
+            move_into(&only_entry(&unpacked)?, to.as_ref().unwrap_or(&path))?;
+            // Scripts look for the match that was modified or changed last. The clock of files advances in ticks.
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            File::open(&path)?.set_modified(std::time::SystemTime::now())?;
+        }
+        Ok((path, Some(origin)))
+    }
+}
+
+/// The only file or folder in a folder, or the folder itself if it has several.
+fn only_entry(folder: &Path) -> io::Result<PathBuf> {
+    let mut entries = fs::read_dir(folder)?;
+    let first = entries.next();
+    let first = first.ok_or_else(|| io::Error::other("it is empty"))??;
+    Ok(match entries.next() {
+        None => first.path(),
+        Some(_) => folder.to_owned(),
+    })
+}
+
+/// Unpacks a program's archive.
+pub(super) fn unpack(archive: &LocalBlob, into: &Path) -> io::Result<()> {
+    let file = File::open(&archive.path)?;
+    tar::Archive::new(zstd::Decoder::new(file)?).unpack(into)
+}
+
+/// Copies a folder with its content.
+pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    copy_with(from, to, &copy_file)
+}
+
+/// `copy_one`: gets all that is no folder.
+pub(super) fn copy_with(
+    from: &Path,
+    to: &Path,
+    copy_one: &dyn Fn(&Path, &Path) -> io::Result<()>,
+) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let path = entry.path();
+        let to = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_with(&path, &to, copy_one)?;
+        } else {
+            copy_one(&path, &to)?;
+        }
+    }
+    Ok(())
+}
+
+/// A symbolic link stays one.
+pub(super) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::read_link(from) {
+        Ok(target) => symlink(target, to),
+        Err(_) => fs::copy(from, to).map(drop),
+    }
+}
+
+/// Makes a hard link, or a copy if the paths are on different disks.
+pub(super) fn link_file(from: &Path, to: &Path) -> io::Result<()> {
+    fs::hard_link(from, to).or_else(|_| copy_file(from, to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn programs_can_copy_checkpoints_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::make(&dir.path().join("spool"), &dir.path().join("trial")).unwrap();
+        fs::write(folder.saves.join("model"), "weights").unwrap();
+    }
+}

@@ -1,0 +1,149 @@
+//! `workdir: here`. The user's folder is only ever read.
+//!
+//! Such a trial also has the usual private working directory, in which no program runs. Checkpoints are restored into it, and it gets
+//! copies of what `keep` names. So the agent, which stores and deletes, never learns the path of the user's folder.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use bonfire_launch::files::blob_of;
+use bonfire_runtime::protocol::spool::{RIVAL, Version, stamp_of, versions_below};
+use ignore::WalkBuilder;
+use ignore::gitignore::GitignoreBuilder;
+
+use super::Run;
+use super::folder::Folder;
+
+/// The size and the time of each file, by its path in the user's folder.
+type Matches = BTreeMap<PathBuf, (u64, i128)>;
+
+type Versions = BTreeMap<String, Version>;
+
+/// The files at the start of the program.
+#[derive(Default)]
+pub(super) struct Earlier {
+    /// The matches of `keep` that are not this trial's.
+    pub matches: Matches,
+    /// What the private folder has.
+    pub restored: Versions,
+}
+
+impl Earlier {
+    /// What the program has written into the private folder. Scripts get there by saving beside the path of `{resume}`.
+    fn strays(&self, folder: &Folder) -> Versions {
+        let mut files = Versions::from_iter(versions_below(&folder.private));
+        files.retain(|name, version| {
+            self.restored.get(name) != Some(version) && !name.starts_with(RIVAL)
+        });
+        files
+    }
+}
+
+/// The files that `keep` names.
+pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
+    let mut patterns = GitignoreBuilder::new(".");
+    let mut roots = std::collections::BTreeSet::new();
+    for pattern in keep {
+        let pattern = pattern
+            .strip_prefix('.')
+            .filter(|rest| rest.starts_with('/'))
+            .unwrap_or(pattern);
+        patterns.add_line(None, pattern).map_err(io::Error::other)?;
+        // The folder may have terabytes of data, so only a pattern for any depth searches all of it. A link is followed if it is named.
+        if !pattern.starts_with('!') {
+            roots.insert(
+                work.join(PathBuf::from_iter(
+                    pattern
+                        .split('/')
+                        .filter(|part| !part.is_empty())
+                        .take_while(|part| !part.contains(['*', '?', '['])),
+                )),
+            );
+            roots.extend((!pattern.trim_end_matches('/').contains('/')).then(|| work.to_owned()));
+        }
+    }
+    let patterns = patterns.build().map_err(io::Error::other)?;
+    let is_ours = |path: &Path| {
+        path.ends_with(".git")
+            || fs::read(path.join("format")).is_ok_and(|text| text.starts_with(b"bonfire-data "))
+    };
+    let entries = roots.iter().flat_map(|root| {
+        WalkBuilder::new(root)
+            .standard_filters(false)
+            .filter_entry(move |entry| {
+                !(entry.file_type().is_some_and(|kind| kind.is_dir()) && is_ours(entry.path()))
+            })
+            .build()
+    });
+    let files = entries.flatten().filter_map(|entry| {
+        let name = entry.path().strip_prefix(work).ok().filter(|name| {
+            patterns
+                .matched_path_or_any_parents(name, false)
+                .is_ignore()
+        })?;
+        Some((
+            name.to_owned(),
+            stamp_of(&entry.metadata().ok().filter(fs::Metadata::is_file)?),
+        ))
+    });
+    Ok(files.collect())
+}
+
+impl Run<'_> {
+    /// Must be called when a program in place has ended, before its files are stored.
+    pub(super) fn move_out(&self) {
+        let folder = &self.started.folder;
+        let earlier = &self.started.earlier;
+        let outbox = &self.trial.outbox;
+        if let Some(name) = earlier.strays(folder).keys().next() {
+            let trial = &self.trial.begin.order.label;
+            outbox.warn("earlier-folder", &format!("{trial} has saved {name} beside the copy that {{resume}} named. Such files are no checkpoints, and are not in your folder: fetch them with bonfire trial artifact get {trial} . FOLDER, and give the script a fixed folder for its saves"));
+        }
+        if let Some(keep) = &self.program.keep
+            && let Err(error) = copy_kept(folder, keep, earlier)
+        {
+            outbox.warn(
+                "keep",
+                &format!("not stored, but still in your folder: {error}"),
+            );
+        }
+    }
+}
+
+/// Copies the matches of `keep` that have changed, so that they become artifacts.
+fn copy_kept(folder: &Folder, keep: &[String], earlier: &Earlier) -> io::Result<()> {
+    let strays = earlier.strays(folder);
+    let mut result = Ok(());
+    for (name, _) in matches(&folder.work, keep)?
+        .iter()
+        // A stray file exists nowhere else, while the file in the user's folder stays.
+        .filter(|(name, stamp)| {
+            earlier.matches.get(*name) != Some(stamp)
+                && !strays.contains_key(&*name.to_string_lossy())
+        })
+    {
+        let copy = folder.private.join(name);
+        // The path may have a restored file, which may be a link into the cache.
+        let _ = fs::remove_file(&copy);
+        if let Err(error) = fs::create_dir_all(copy.with_file_name(""))
+            .and_then(|()| fs::copy(folder.work.join(name), &copy))
+        {
+            let _ = fs::remove_file(copy);
+            result = Err(io::Error::other(format!("{}: {error}", name.display())));
+        }
+    }
+    result
+}
+
+/// Whether the file or folder `own` has all that `restored` has, with the same bytes.
+pub(super) fn has_same(own: &Path, restored: &Path) -> bool {
+    versions_below(restored)
+        .iter()
+        .all(|(name, (_, bytes, _))| {
+            let [own, restored] =
+                [own, restored].map(|top| PathBuf::from_iter(top.join(name).components()));
+            own.metadata().is_ok_and(|file| file.len() == *bytes)
+                && blob_of(&own).is_ok_and(|own| blob_of(&restored).ok() == Some(own))
+        })
+}

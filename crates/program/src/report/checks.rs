@@ -1,0 +1,362 @@
+//! Notices that a search cannot be right, and warns its user. A program that is right must get no warning.
+
+mod anew;
+pub mod parameters;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use bonfire_domain::cluster::UNTRAINED_EPOCH;
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::metric::Point;
+use bonfire_domain::order::{FirstEpoch, StartOrder};
+use bonfire_domain::search::SchedulerKind;
+use bonfire_domain::spec::Spec;
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::machine::clock;
+use bonfire_runtime::protocol::frames::ExecutorMessage;
+use bonfire_runtime::protocol::spool::written_files;
+
+use self::anew::Anew;
+use super::advice;
+use super::metrics::{MetricsLine, Note};
+use crate::Run;
+
+/// Maximum number of warnings of an attempt.
+const WARNINGS_MAX: usize = 16;
+/// More checkpoints than one before and one after the training.
+const SAVES_MIN: u64 = 3;
+const WORKERS: &str = "resources.workers";
+
+#[derive(Default)]
+pub struct Checks {
+    /// Those of the warnings so far.
+    topics: BTreeSet<String>,
+    /// Whether a scheduler compares trials by their epochs.
+    has_scheduler: bool,
+    /// Number of values of the objective that have a step, and have come before any epoch.
+    values_by_step: u64,
+    packages: super::packages::Packages,
+    from_zero: bool,
+    /// Set if the program continues from a checkpoint.
+    anew: Option<Anew>,
+    /// Whether `bonfire_observe.py` has seen a step of an optimiser, and so would have seen its old learning rate.
+    has_optimizer: bool,
+    /// Number of values of the objective.
+    values: u64,
+    /// Whether the first of them has a step above 0, and whether the last one has no epoch of its own.
+    is_first_trained: bool,
+    is_epoch_counted: bool,
+    /// See [`Note::Summary`].
+    summary: Option<String>,
+    /// The settings that the spec has for `bonfire-trial`, until [`Note::Follows`] names them.
+    ignored: Vec<&'static str>,
+}
+
+impl Checks {
+    /// `sweep`: the spec with the search.
+    pub fn new(trial: &Trial<'_>, sweep: &Spec) -> Checks {
+        let order = &trial.begin.order;
+        let from_zero = order.first_epoch == FirstEpoch::Zero;
+        // A fork counts like its parent, and may save before it reports an epoch.
+        if from_zero && trial.is_reporter() {
+            let message = ExecutorMessage::CountsEpochs { from_zero };
+            trial.outbox.send(&message);
+        }
+        let scheduler = sweep.search.as_ref().map(|search| search.scheduler);
+        let from = order.from.as_ref();
+        Checks {
+            has_scheduler: !matches!(scheduler, None | Some(SchedulerKind::None)),
+            from_zero,
+            anew: from.map(|from| Anew::new(from.epoch, from.step)),
+            ignored: settings_for_rust(&trial.spec, order.members.len()),
+            ..Checks::default()
+        }
+    }
+}
+
+fn settings_for_rust(spec: &Spec, members: usize) -> Vec<&'static str> {
+    let every = spec
+        .program
+        .as_ref()
+        .and_then(|program| program.checkpoint_every);
+    let settings = [
+        (WORKERS, members > 1 && spec.build().is_some()),
+        ("train.virtual_shards", spec.train.virtual_shards > 1),
+        ("checkpoint.every", every.is_some()),
+    ];
+    settings
+        .into_iter()
+        .filter_map(|(name, is_set)| is_set.then_some(name))
+        .collect()
+}
+
+/// The learning rates that a fork has changed, with their new values.
+pub fn changed_rates(order: &StartOrder) -> impl Iterator<Item = (&String, f64)> {
+    let names = order.changed_parameters.iter().filter(|name| is_rate(name));
+    names.filter_map(|name| Some((name, order.parameters.get(name)?.as_f64()?)))
+}
+
+fn is_rate(name: &str) -> bool {
+    let name = name.to_lowercase();
+    let words: Vec<&str> = name.split(|c: char| !c.is_alphabetic()).collect();
+    words.contains(&"lr") || words.concat().contains("learningrate")
+}
+
+impl Run<'_> {
+    /// Handles a line that does not move the program's position. Returns all others.
+    pub fn check_line(&mut self, mut line: MetricsLine) -> Option<MetricsLine> {
+        if let Some(note) = line.note.take() {
+            self.handle_note(note);
+            return None;
+        }
+        if line.is_beside {
+            self.report_beside(&line);
+            return None;
+        }
+        self.position.has_step_zero = self.program.tensorboard && self.checks.from_zero;
+        let objective = &self.trial.spec.objective.metric;
+        let has_value = line.metrics.iter().any(|(name, _)| name == objective);
+        let is_result = has_value || (objective.is_empty() && !line.metrics.is_empty());
+        let anew = self.checks.anew.as_mut();
+        if let Some(text) = anew.and_then(|anew| anew.add(&line, is_result)) {
+            self.warn("begins-anew", &text);
+        }
+        if has_value {
+            self.checks.values += 1;
+            self.checks.values_by_step += u64::from(
+                line.step.is_some() && line.epoch.is_none() && self.position.epoch == 0.0,
+            );
+            self.checks.is_epoch_counted = line.is_epoch_counted;
+            if self.checks.values == 1 {
+                self.checks.is_first_trained = line.step > Some(0);
+                self.check_parameters(false);
+            }
+        }
+        Some(line)
+    }
+
+    /// Must be called after the lines that were read together.
+    pub fn check_lines(&mut self) {
+        self.checks.anew.iter_mut().for_each(Anew::pause);
+        // The first value may come before the first step.
+        if self.checks.values >= 2 {
+            self.check_rate();
+            self.check_settings();
+        }
+    }
+
+    /// Must be called when the attempt has ended.
+    pub fn check_end(&mut self, end: &AttemptEnd) {
+        if *end != AttemptEnd::Reached || !self.trial.is_reporter() {
+            return;
+        }
+        self.check_rate();
+        if self.is_at_rung {
+            return;
+        }
+        self.check_parameters(true);
+        // A program that continues from its final checkpoint has nothing left to train.
+        if self.trial.begin.order.from.is_none() {
+            self.check_settings();
+        }
+        self.check_epochs();
+        self.check_unit();
+        let objective = &self.trial.spec.objective.metric;
+        let is_printed = self.program.metrics.contains_key(objective);
+        if is_printed && self.checks.values == 1 && self.checkpoints >= SAVES_MIN {
+            let text = format!(
+                "the program has saved several checkpoints, but only one value of {objective} was found in its output. So it was not stopped early, and its best checkpoint is unknown. Only the last state of a progress bar counts: print a line in each epoch, give each epoch a bar with leave=True, or use metrics: tensorboard"
+            );
+            self.warn("single-value", &text);
+        }
+        if let Some(line) = self.checks.summary.take() {
+            let text = format!(
+                "the last value of {} is from the line {line:?}, which looks like a summary. It counts as a value of the last epoch. If that is wrong, let the pattern in metrics match only the lines of the epochs",
+                self.trial.spec.objective.metric
+            );
+            self.warn("summary-value", &text);
+        }
+        // With an objective, the trial has failed and its reason has this advice.
+        if self.trial.spec.objective.metric.is_empty()
+            && self.reported.last_values.is_empty()
+            && let Some(advice) = self.advice_on_metrics()
+        {
+            let text = format!("the program has reported no metrics: {advice}");
+            self.warn("no-metrics", &text);
+        }
+    }
+
+    pub fn report_packages(&mut self, has_ended: bool) {
+        if self.trial.is_reporter()
+            && let Some(packages) = self
+                .checks
+                .packages
+                .read(&self.started.folder.metrics, has_ended)
+        {
+            self.trial.outbox.send(&ExecutorMessage::Imported(packages));
+            self.trial.outbox.flush();
+        }
+    }
+
+    /// For a program in a search that has reported nothing.
+    pub fn advice_on_objective(&self) -> Option<String> {
+        let continued = "it has continued from a checkpoint, and may have had nothing left to train; a new sweep trains from the start";
+        match self.trial.begin.order.from {
+            Some(_) => Some(continued.to_owned()),
+            None => self.advice_on_metrics(),
+        }
+    }
+
+    /// For a program that has reported nothing.
+    fn advice_on_metrics(&self) -> Option<String> {
+        let written = written_files(&self.trial.begin.spool).unwrap_or_default();
+        let unmatched = "no line of its output matches a pattern for a metric; compare metrics in the spec with bonfire trial logs";
+        let unmatched = (!self.program.metrics.is_empty()).then(|| unmatched.to_owned());
+        advice::from_files(written.keys().map(Path::new), self.program.tensorboard).or(unmatched)
+    }
+
+    fn handle_note(&mut self, note: Note) {
+        match note {
+            Note::FromZero(from_zero) => {
+                let was = std::mem::replace(&mut self.checks.from_zero, from_zero);
+                // An earlier attempt that has left no checkpoint may have counted in another way.
+                let is_again = self.trial.id().attempt.without_member().0 > 1
+                    && self.trial.begin.order.from.is_none();
+                if was != from_zero || is_again {
+                    let message = ExecutorMessage::CountsEpochs { from_zero };
+                    self.trial.outbox.send(&message);
+                }
+                if from_zero && !was {
+                    eprintln!("the program counts from 0, so its epoch 0 is shown as epoch 1");
+                }
+            }
+            Note::Optimizer(is_seen) => self.checks.has_optimizer = is_seen,
+            Note::Follows(setting) => self.checks.ignored.retain(|name| *name != setting),
+            Note::Summary(line) => self.checks.summary = line,
+            Note::Warning(topic, text) => self.warn(&topic, &text),
+            Note::EventFile(_) | Note::Time(_) | Note::Printed(_) => {}
+        }
+    }
+
+    fn report_beside(&mut self, line: &MetricsLine) {
+        for message in self.reported.add(line) {
+            eprintln!("{message}");
+        }
+        let time = clock::wall();
+        let point = |(key, value): &(String, f64)| Point {
+            key: key.clone(),
+            step: line.step.unwrap_or(self.position.step),
+            epoch: line.epoch.unwrap_or(self.position.epoch),
+            value: *value,
+            time,
+        };
+        if !line.metrics.is_empty() {
+            let points = line.metrics.iter().map(point).collect();
+            self.trial.report_points(points);
+        }
+    }
+
+    fn check_parameters(&mut self, has_ended: bool) {
+        let unread = self.started.sources.unread.as_mut();
+        if let Some(text) = unread.and_then(|unread| unread.warning(has_ended)) {
+            self.warn("unused-parameter", &text);
+        }
+    }
+
+    fn check_settings(&mut self) {
+        let mut ignored = std::mem::take(&mut self.checks.ignored);
+        if ignored.contains(&WORKERS) {
+            let text = "the program runs on several workers, but has not joined their group. Unless it exchanges gradients in another way, each worker trains a separate model: use launch_trial of bonfire-burn, or Group of bonfire-trial";
+            self.warn("separate-models", text);
+        }
+        ignored.retain(|name| *name != WORKERS);
+        if !ignored.is_empty() {
+            let text = format!(
+                "the program ignores {}, which only the crates bonfire-burn and bonfire-trial follow: use them, or change the spec",
+                ignored.join(" and ")
+            );
+            self.warn("ignored-setting", &text);
+        }
+    }
+
+    /// For programs that `bonfire_observe.py` cannot judge.
+    fn check_rate(&mut self) {
+        let is_confirmed = |rate: f64| {
+            let mut reported = self.reported.last_values.iter();
+            reported.any(|(name, value)| is_rate(name) && (value - rate).abs() <= rate * 1e-3)
+        };
+        let mut rates = changed_rates(&self.trial.begin.order);
+        let doubtful = rates.find(|(_, rate)| !self.checks.has_optimizer && !is_confirmed(*rate));
+        let text = doubtful.map(|(name, rate)| format!(
+            "this fork has {name}={rate}, but the program may load the old learning rate with its checkpoint: set it again after loading, and report it as the metric {name} to confirm that"
+        ));
+        if let Some(text) = text {
+            self.warn("learning-rate", &text);
+        }
+    }
+
+    /// Only the end shows that no epoch follows. A final result without a step counts as epoch 1.
+    fn check_unit(&mut self) {
+        if self.checks.has_scheduler
+            && !self.program.by_steps
+            && self.checks.values_by_step >= 2
+            && self.position.epoch <= 1.0
+        {
+            let text = format!(
+                "the scheduler counts epochs, but {} is only reported by step, so no trial can be stopped early: set unit: step in search.scheduler, with its limits in steps, or report the epoch too",
+                self.trial.spec.objective.metric
+            );
+            self.warn("steps-without-epochs", &text);
+        }
+    }
+
+    /// Compares the epochs of a program that has come to its end with the planned ones.
+    fn check_epochs(&mut self) {
+        let spec = &self.trial.spec;
+        let checks = &self.checks;
+        if !spec.has_planned_length() || self.program.by_steps || checks.values == 0 {
+            return;
+        }
+        let planned = spec.budget();
+        let epochs = self.position.epoch as u64;
+        if checks.from_zero && !checks.is_first_trained && epochs == planned + 1 {
+            let text = format!(
+                "the program has reported the epochs 0 to {planned}, which is one more than planned, so epoch 0 seems to be an evaluation before the training; it was counted as epoch 1, but not in trials that start from now on: leave it out"
+            );
+            return self.warn(UNTRAINED_EPOCH, &text);
+        }
+        // Without `{epochs}`, a program may train longer than planned. One with fewer values may have stopped early, unless its last
+        // step is the last epoch.
+        let mut arguments = self.program.command.iter();
+        let has_more = epochs > planned + 1 && arguments.any(|text| text.contains("{epochs}"));
+        let last_steps = planned.saturating_sub(1)..=planned;
+        let has_fewer = epochs + 1 < planned && last_steps.contains(&self.position.step);
+        if checks.has_scheduler && checks.is_epoch_counted && (has_more || has_fewer) {
+            let text = format!(
+                "each of the {epochs} values of {} counts as an epoch, but {planned} are planned, so trials are compared at other epochs than the scheduler's: write a scalar named epoch, or set search.scheduler.unit: step",
+                spec.objective.metric
+            );
+            self.warn("counted-epochs", &text);
+        }
+    }
+
+    pub fn warn(&mut self, topic: &str, text: &str) {
+        let topics = &mut self.checks.topics;
+        if topics.len() < WARNINGS_MAX && topics.insert(topic.to_owned()) {
+            self.trial.outbox.warn(topic, text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn learning_rates_are_known_by_their_names() {
+        let rates = ["lr", "lr0", "optim.LR", "learning rate", "learningRate"];
+        assert!(rates.into_iter().all(is_rate));
+        assert!(!["dropout_rate", "clr", "layers"].into_iter().any(is_rate));
+    }
+}

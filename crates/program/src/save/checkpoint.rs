@@ -1,0 +1,171 @@
+//! Hands the files of a program's checkpoint to the agent.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::AttemptId;
+use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
+use bonfire_domain::dataset::BlobRef;
+use bonfire_runtime::executor::full_disk::retry_if_full;
+use bonfire_runtime::executor::outbox::Outbox;
+use bonfire_runtime::executor::trial::{Position, Trial};
+use bonfire_runtime::protocol::draft::{
+    Draft, PARTS, add_parts, check_unchanged, chunks_of, write_manifest,
+};
+use bonfire_runtime::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
+use bonfire_runtime::protocol::spool::{CHUNKS_PREFIX, Version, note_packed, versions_below};
+
+/// A checkpoint whose files are not written yet.
+pub struct PendingCheckpoint {
+    id: AttemptId,
+    manifest: CheckpointManifest,
+    dir: PathBuf,
+    /// A folder whose files may be hard links to those of the program, and the versions that they must keep.
+    pub linked: Option<(PathBuf, Vec<(String, Version)>)>,
+    outbox: Outbox,
+    on_full_disk: Box<dyn FnMut(&io::Error) -> bool + Send>,
+}
+
+impl PendingCheckpoint {
+    /// - `number`: different for each checkpoint of the attempt.
+    /// - `value`: the objective at this step, if it is known.
+    pub fn new(
+        trial: &Trial<'_>,
+        number: u64,
+        at: Position,
+        value: Option<f64>,
+    ) -> PendingCheckpoint {
+        let manifest = CheckpointManifest {
+            format: CHECKPOINT_FORMAT,
+            step: at.step,
+            epoch: at.epoch,
+            best: value, // for programs, the value at this step
+            spec: trial.spec.digest(),
+            prepared: None,
+            numerics: String::new(),
+            exact: false,
+            threads: None,
+            metrics: Vec::new(),
+            parts: Vec::new(),
+        };
+        PendingCheckpoint {
+            id: trial.id(),
+            linked: None,
+            manifest,
+            dir: trial.begin.spool.join(format!("{CHUNKS_PREFIX}{number}")),
+            outbox: trial.outbox.clone(),
+            on_full_disk: Box::new(trial.full_disk_handler(at.step)),
+        }
+    }
+
+    /// Its step, its epoch, and its value so far.
+    pub fn place(&self) -> (u64, u64, Option<f64>) {
+        (self.manifest.step, self.manifest.epoch, self.manifest.best)
+    }
+
+    /// Collects files and folders in the folder of the checkpoint, and hands that folder to the agent.
+    ///
+    /// - `beside`: see [`BESIDE`](crate::folder::BESIDE); it need not exist. It is set if the paths are copies, which are
+    ///   only linked.
+    ///
+    /// # Errors
+    /// A file cannot be read, or the disk cannot be written.
+    pub fn write(mut self, paths: Vec<PathBuf>, beside: Option<&Path>) -> io::Result<()> {
+        let dir = &self.dir;
+        let mut bytes = 0;
+        let mut collect = || {
+            fs::create_dir_all(dir.join(PARTS[0]))?;
+            for path in &paths {
+                let name = path
+                    .file_name()
+                    .ok_or_else(|| io::Error::other("it has no name"))?;
+                secure(path, &dir.join(PARTS[0]).join(name), beside.is_some())?;
+            }
+            if let Some(beside) = beside.filter(|beside| beside.exists()) {
+                secure(beside, &dir.join(PARTS[1]), true)?;
+            }
+            let versions = versions_below(dir);
+            bytes = versions.iter().map(|(_, version)| version.1).sum();
+            self.linked
+                .iter()
+                .try_for_each(|(folder, versions)| check_unchanged(folder, versions))?;
+            Draft {
+                manifest: self.manifest.clone(),
+                versions,
+            }
+            .write(dir)
+        };
+        retry_if_full(&mut self.on_full_disk, || {
+            collect().inspect_err(|_| drop(fs::remove_dir_all(dir)))
+        })?;
+        self.report(None, Vec::new(), Content::Files { bytes });
+        Ok(())
+    }
+
+    /// Reports a checkpoint whose chunks are uploaded: those of the saved files, and of the files beside them.
+    ///
+    /// # Errors
+    /// It is too large, or the disk cannot be written.
+    pub fn report_uploaded(mut self, saved: Vec<BlobRef>, beside: Vec<BlobRef>) -> io::Result<()> {
+        add_parts(&mut self.manifest, [saved, beside]);
+        let chunks = chunks_of(&self.manifest)?;
+        fs::create_dir_all(&self.dir)?;
+        let manifest = write_manifest(&self.dir, &self.manifest)?;
+        note_packed(&self.dir, self.manifest.step, manifest);
+        self.report(Some(manifest), chunks, Content::Manifest);
+        Ok(())
+    }
+
+    fn report(self, manifest: Option<BlobRef>, chunks: Vec<BlobRef>, content: Content) {
+        let written = WrittenCheckpoint {
+            id: self.id,
+            step: self.manifest.step,
+            epoch: self.manifest.epoch,
+            value: self.manifest.best,
+            dir: self.dir,
+            manifest,
+            chunks,
+            content,
+        };
+        self.outbox
+            .send(&ExecutorMessage::Checkpoint(Box::new(written)));
+    }
+}
+
+/// Copies a file or folder with its times. If it is a copy already, a hard link will do, but not for what a symbolic link leads to.
+fn secure(from: &Path, to: &Path, is_copy: bool) -> io::Result<()> {
+    let entry = fs::metadata(from)?;
+    let is_copy = is_copy && !from.is_symlink();
+    if entry.is_dir() {
+        fs::create_dir_all(to)?;
+        for inner in fs::read_dir(from)? {
+            let name = inner?.file_name();
+            secure(&from.join(&name), &to.join(name), is_copy)?;
+        }
+    } else if entry.is_file() && !(is_copy && fs::hard_link(from, to).is_ok()) {
+        fs::copy(from, to)?;
+        fs::File::open(to)?.set_modified(entry.modified()?)?;
+    }
+    Ok(())
+}
+
+/// An archive that gets the bytes of its files, and of the files to which links lead.
+pub fn new_archive<W: io::Write>(to: W) -> tar::Builder<W> {
+    let mut archive = tar::Builder::new(to);
+    archive.follow_symlinks(true);
+    // Otherwise a file without blocks counts as one hole. Some file systems keep small files in the inode, or count blocks late.
+    archive.sparse(false);
+    archive
+}
+
+/// Adds a file or folder under its own name.
+pub fn append(archive: &mut tar::Builder<impl io::Write>, path: &Path) -> io::Result<()> {
+    let name = path.file_name();
+    let name = name.ok_or_else(|| io::Error::other("it has no name"))?;
+    if fs::metadata(path)?.is_dir() {
+        archive.append_dir_all(name, path)
+    } else {
+        archive.append_path_with_name(path, name)
+    }
+}

@@ -1,0 +1,148 @@
+//! Handles the records of the hook. While a write is handled, the script waits, so the files are as the records describe them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::Watch;
+use super::listing::{Files, Listing, Stamp};
+use crate::report::hook::{Change, Fact, Record, Write, now};
+
+/// The versions of files whose writes the hook has announced.
+#[derive(Default)]
+pub(super) struct Announced {
+    /// The last announcement of each file or folder, until its save is complete.
+    times: BTreeMap<PathBuf, Duration>,
+    /// All files at the last look, and the announced versions among them.
+    seen: Files,
+    versions: Files,
+}
+
+impl Announced {
+    pub fn new(files: Files) -> Announced {
+        Announced {
+            seen: files,
+            ..Announced::default()
+        }
+    }
+
+    pub fn has(&self, path: &Path) -> bool {
+        self.versions.contains_key(path)
+    }
+
+    /// Gives files the time of their announcement. Their own time may have only whole seconds, and changes with each hard link.
+    pub fn set_times(&mut self, listing: &mut Listing) {
+        let earlier = std::mem::take(&mut self.versions);
+        let seen = std::mem::replace(&mut self.seen, listing.files.clone());
+        for (path, stamp) in &mut listing.files {
+            let announced = match seen.get(path) {
+                Some(seen) if seen.version() == stamp.version() => earlier.get(path).copied(),
+                _ => {
+                    let time = path
+                        .ancestors()
+                        .filter_map(|above| self.times.get(above))
+                        .max();
+                    time.map(|time| Stamp {
+                        changed: *time,
+                        age: Duration::ZERO,
+                        ..*stamp
+                    })
+                }
+            };
+            if let Some(announced) = announced {
+                *stamp = announced;
+                self.versions.insert(path.clone(), announced);
+            }
+        }
+    }
+}
+
+impl Watch {
+    pub(super) fn add_record(&mut self, record: &Record) {
+        self.progress.timeline.add_record(record);
+        self.writes.add_record(record);
+        match &record.fact {
+            Fact::Value {
+                number: Some(number),
+                ..
+            } if record.author.process.0 == 0 => self.rivals.add_printed(*number, record.time),
+            Fact::Write(write) => {
+                if !self.is_polling {
+                    self.add_write(write, record);
+                }
+                match self.copies.release(write) {
+                    // The script's new file is the same version, until the script really changes it.
+                    Ok(Some(inode)) => {
+                        let seen = write
+                            .path
+                            .as_ref()
+                            .and_then(|path| self.announced.seen.get_mut(path));
+                        seen.into_iter().for_each(|stamp| stamp.inode = inode);
+                    }
+                    Ok(None) => {}
+                    Err(error) => self.log(&error),
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn add_write(&mut self, write: &Write, record: &Record) {
+        // A look at a large folder before each of its files would be slow, and sizes only matter if a save may end here.
+        if self
+            .writes
+            .may_end_before(write, record, &self.progress.timeline)
+        {
+            self.look(true);
+            self.writes.end_before(
+                write,
+                record,
+                &self.progress.timeline,
+                self.progress.may_be_whole(),
+            );
+        }
+        self.complete_ended_saves(true);
+        while self.writes.spoils_oldest(write, &record.author) {
+            self.skip_save();
+        }
+        self.writes.add_write(
+            write,
+            record,
+            self.progress.timeline.step_count(),
+            now().max(record.time),
+        );
+        if let Some(path) = write
+            .path
+            .clone()
+            .filter(|_| write.change != Change::Remove)
+        {
+            self.announced.times.insert(path, record.time);
+        }
+        self.show_activity(true);
+    }
+
+    pub(super) fn complete_ended_saves(&mut self, is_running: bool) {
+        let mut last = None;
+        while let Some(told) = self.told().filter(|told| {
+            (told.is_over || told.has_stepped) && !told.is_unfinished && last != Some(told.moment)
+        }) {
+            last = Some(told.moment);
+            // The first look finds the files closed, and the second one finds them unchanged.
+            self.look(is_running);
+            self.look(is_running);
+        }
+    }
+
+    /// Gives up the oldest announced save.
+    pub(super) fn skip_save(&mut self) {
+        self.progress.skip(self.told().map(|told| told.moment));
+        self.forget_save();
+    }
+
+    pub(super) fn forget_save(&mut self) {
+        self.writes.remove_oldest();
+        if self.writes.oldest().is_none() {
+            self.announced.times.clear();
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Keeps each complete checkpoint until its value is known, and hands it over. At the program's end, says what has stayed uncertain.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bonfire_runtime::protocol::spool::{RIVAL, Version, note_source, versions_below};
+
+use super::progress::Complete;
+use super::timeline::Moment;
+use super::{Evaluation, Exit, Found, Place, Watch, delete};
+use crate::folder::{BESIDE, Origin, copy_with, link_file};
+
+const ASSUMED: &str = "bonfire could not see which value belongs to which checkpoint, so it has assumed their order. Other \
+candidates for the best weights, if there are any, are among the trial's files, in possibly-best. They may miss the best weights if saves \
+or validations lag behind, or if a pipe or a buffer delays the values. To make it certain, call bonfire.save";
+
+const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
+the trial continues without that value. To avoid that, save after the validation";
+
+/// A checkpoint in a folder of its own, which is deleted with it.
+pub(super) struct Spare(PathBuf);
+
+impl Drop for Spare {
+    fn drop(&mut self) {
+        self.0.parent().into_iter().for_each(delete);
+    }
+}
+
+/// A complete checkpoint that waits for its place.
+pub(super) struct Snapshot {
+    moment: Moment,
+    copy: Spare,
+    origin: Origin,
+    versions: Vec<(String, Version)>,
+}
+
+impl Watch {
+    pub(super) fn take_snapshot(&mut self, complete: Complete) {
+        self.writers.clear();
+        self.count += 1;
+        match self.snapshot(complete) {
+            Ok(snapshot) => self.snapshots.push_back(snapshot),
+            Err(error) => self.log(&error),
+        }
+        self.forget_save();
+    }
+
+    fn snapshot(&mut self, Complete { path, moment }: Complete) -> io::Result<Snapshot> {
+        if self.told().is_some() {
+            self.update_copies(&path)?;
+        }
+        let parts = self.progress.last_parts().to_vec();
+        parts.iter().for_each(|part| note_source(&self.spool, part));
+        let has_all = |folder: &&Path| parts.iter().all(|part| part.starts_with(folder));
+        let parent = path.ancestors().find(has_all).filter(|_| parts.len() > 1);
+        let origin = Origin {
+            parent: parent.map(Path::to_owned),
+            path,
+            ..Origin::default()
+        };
+        let folder = self.saves.join(format!("watched-{}", self.count));
+        let copy = Spare(self.copies.arrange(&origin, &parts, &folder)?);
+        self.others.report_saved(self.copies.files(), &parts);
+        Ok(Snapshot {
+            moment,
+            copy,
+            origin,
+            versions: versions_below(&folder),
+        })
+    }
+
+    pub(super) fn update_copies(&mut self, checkpoint: &Path) -> io::Result<()> {
+        // Any checkpoint that waits for its value may turn out to be the best.
+        let waiting = self.snapshots.iter().map(|snapshot| &snapshot.origin.path);
+        let best: Vec<_> = self
+            .best
+            .iter()
+            .map(|best| &best.0)
+            .chain(waiting)
+            .map(PathBuf::as_path)
+            .collect();
+        let is_told = self.told().is_some();
+        // A linked file is replaced before the next write, which must not happen to a file of the user.
+        let may_link =
+            |path: &Path| is_told && self.work == self.private && self.announced.has(path);
+        self.copies
+            .update(&self.listing, checkpoint, &best, &self.others, may_link)
+    }
+
+    /// Hands over the checkpoints whose place is known. `now`: `Duration::MAX` after the program's end.
+    pub(super) fn publish(&mut self, now: Duration) {
+        self.progress.told = self.told();
+        while let Some((moment, pair)) = self.progress.take_pair(now) {
+            let is_own = self
+                .snapshots
+                .front()
+                .is_some_and(|snapshot| snapshot.moment == moment);
+            let snapshot = is_own.then(|| self.snapshots.pop_front()).flatten();
+            let Some((
+                Snapshot {
+                    mut copy,
+                    mut origin,
+                    versions,
+                    ..
+                },
+                pair,
+            )) = snapshot.zip(pair)
+            else {
+                continue;
+            };
+            let folder = copy.0.parent().unwrap_or(&copy.0).to_owned();
+            if self.progress.timeline.has_objective {
+                if let Place::At(Evaluation {
+                    value: Some(value), ..
+                }) = pair.place
+                    && self
+                        .best
+                        .as_ref()
+                        .is_none_or(|(_, best)| self.goal.better(value, *best))
+                {
+                    self.best = Some((origin.path.clone(), value));
+                }
+                self.rivals.add_save(moment.start, &pair, || {
+                    let spare = Spare(folder.with_extension("rival").join(copy.0.file_name()?));
+                    copy_with(&folder, spare.0.parent()?, &link_file).ok()?;
+                    delete(&spare.0.with_file_name(BESIDE));
+                    Some(spare)
+                });
+            }
+            let timeline = &self.progress.timeline;
+            origin.best = self.best.clone();
+            origin.delays = self.progress.delays();
+            origin.loop_sites = timeline.loop_sites.clone();
+            origin.usual_values = timeline.usual_values;
+            origin.folders = self.folders.clone();
+            origin.has_assumed = self.rivals.has_assumed;
+            if let Err(error) = origin.write(&folder.join(BESIDE)) {
+                self.log(&error);
+                continue;
+            }
+            let is_last = now == Duration::MAX && self.snapshots.is_empty();
+            let copy = std::mem::take(&mut copy.0);
+            // Fails only if the attempt has ended.
+            let _ = self.found.send(Found {
+                copy,
+                versions,
+                place: pair.place,
+                start: moment.start,
+                is_last,
+            });
+        }
+    }
+
+    pub(super) fn finish(&mut self, exit: Exit) {
+        self.add_records_of_others();
+        self.complete_ended_saves(false);
+        // The first look may copy, and the second one checks the copy.
+        self.look(false);
+        self.look(false);
+        // After an unclear end, only the size of an earlier checkpoint shows that this one is complete.
+        let may_count =
+            exit == Exit::Clean || (exit == Exit::AfterSignal && self.progress.knows_size());
+        let lacks_part = self.others.misses_member() && !self.progress.is_signalled();
+        let may_miss_value = self.progress.may_miss_value();
+        if let Some(complete) = self.progress.finish(may_count && !lacks_part) {
+            if may_miss_value {
+                self.outbox.warn("checkpoint-validation", CUT_VALIDATION);
+            }
+            self.take_snapshot(complete);
+        }
+        self.progress.timeline.read_until = Duration::MAX;
+        self.publish(Duration::MAX);
+        let rivals = self
+            .rivals
+            .finish(exit == Exit::Clean && !self.progress.is_signalled());
+        if self.progress.timeline.has_objective && (rivals.is_some() || self.has_inherited_doubt) {
+            self.outbox.warn("checkpoint-order", ASSUMED);
+        }
+        for (distance, copy) in rivals.unwrap_or_default() {
+            // From the working directory, it becomes an artifact.
+            let mut folder = self.private.join(RIVAL);
+            folder.extend((distance > 0).then(|| format!("{distance}-before")));
+            let to = folder.join(copy.0.file_name().unwrap_or_default());
+            if let Err(error) = fs::create_dir_all(&folder).and_then(|()| fs::rename(&copy.0, to)) {
+                self.log(&error);
+            }
+        }
+        for path in self
+            .progress
+            .further_changes()
+            .filter(|_| exit != Exit::Clean)
+        {
+            eprintln!("the last version of {} may be incomplete", path.display());
+        }
+        match (self.progress.pending(), &self.last_seen) {
+            (Some(path), _) => eprintln!(
+                "the last version of {} may be incomplete, so it counts as a file and not as a checkpoint",
+                path.display()
+            ),
+            // A program that was stopped early, or had nothing left to train, may have the right pattern.
+            (None, None)
+                if exit == Exit::Clean && !self.progress.is_signalled() && !self.has_continued =>
+            {
+                let text = format!(
+                    "the program wrote nothing that matches checkpoint.files: {}; bonfire trial artifact list shows what it wrote",
+                    self.patterns[0]
+                );
+                self.outbox.warn("no-checkpoint", &text);
+            }
+            (None, _) => {}
+        }
+    }
+}

@@ -1,0 +1,355 @@
+//! Groups the writes that the hook announces into saves, and says when a save is over. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::listing::checkpoint_above;
+use super::ranks::{self, Ranks};
+use super::timeline::{Moment, Timeline};
+use crate::report::hook::{Author, Change, Fact, Record, Write};
+
+/// A save that is not complete when so many later ones have begun is given up.
+const OPEN_MAX: usize = 4;
+
+type Process = (usize, u32);
+
+/// What the hook knows about the oldest save that is not complete.
+#[derive(Clone, Copy)]
+pub(super) struct Told {
+    pub moment: Moment,
+    /// A job that has written to it still runs, or one of its writes has failed.
+    pub is_unfinished: bool,
+    /// Other threads or processes may add to it, so only its size can show that it is whole.
+    pub may_grow: bool,
+    /// Whether its writers have begun their next step, and whether the next save has begun.
+    pub has_stepped: bool,
+    pub is_over: bool,
+}
+
+#[derive(Default)]
+struct Save {
+    moment: Moment,
+    /// The matches of the first pattern, and all paths in them that were written.
+    checkpoints: BTreeSet<PathBuf>,
+    paths: BTreeSet<PathBuf>,
+    failed: BTreeSet<PathBuf>,
+    /// For each process that has written: its steps, and the code and the path of its first write.
+    writers: BTreeMap<Process, (u64, i64, PathBuf)>,
+    jobs: BTreeSet<(Process, u64)>,
+    may_grow: bool,
+    is_over: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Writes {
+    /// The first one of `checkpoint.files`.
+    pattern: String,
+    /// The number of ranks.
+    processes: u32,
+    /// There are several while a save in the background overlaps the next one.
+    open: VecDeque<Save>,
+    last_start: Duration,
+    is_last_in_background: bool,
+    /// The steps of the processes that train, and of the running jobs at their start.
+    steps: BTreeMap<Process, u64>,
+    jobs: BTreeMap<(Process, u64), u64>,
+    /// For the code that has written checkpoints: the start of the first save in which it did.
+    sites: BTreeMap<i64, Duration>,
+    /// The code that writes a further file, such as `best.pt`, ahead of the checkpoint.
+    leading_sites: BTreeSet<i64>,
+}
+
+impl Writes {
+    pub fn new(pattern: String, processes: u32) -> Writes {
+        Writes {
+            pattern,
+            processes,
+            ..Writes::default()
+        }
+    }
+
+    /// Takes all records but those of writes.
+    pub fn add_record(&mut self, Record { author, fact, .. }: &Record) {
+        let job = (author.process, author.job);
+        match fact {
+            Fact::Step => _ = self.steps.insert(author.process, author.steps),
+            Fact::JobRuns => _ = self.jobs.insert(job, author.steps),
+            Fact::JobEnds { may_be_partial } => {
+                self.jobs.remove(&job);
+                for save in &mut self.open {
+                    save.may_grow |= save.jobs.remove(&job) && *may_be_partial;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub fn oldest(&self) -> Option<Told> {
+        let save = self.open.front()?;
+        let mut writers = save.writers.iter();
+        let is_helper = |((process, _), steps): (&(Process, u64), &u64)| {
+            save.writers.get(process).is_some_and(|own| own.0 == *steps)
+        };
+        Some(Told {
+            moment: save.moment,
+            is_unfinished: !save.jobs.is_empty() || !save.failed.is_empty(),
+            may_grow: save.may_grow || self.jobs.iter().any(is_helper),
+            has_stepped: !save.may_grow
+                && writers.all(|(process, own)| self.steps.get(process) > Some(&own.0)),
+            is_over: save.is_over,
+        })
+    }
+
+    /// How far a script that saves in the background has got: the start of its oldest open save, or of its last save.
+    pub fn background_start(&self) -> Option<Duration> {
+        let oldest = self.oldest();
+        (self.is_last_in_background || oldest.is_some_and(|told| told.is_unfinished))
+            .then(|| oldest.map_or(self.last_start, |told| told.moment.start))
+    }
+
+    pub fn remove_oldest(&mut self) {
+        self.open.pop_front();
+    }
+
+    /// The checkpoints of the saves after the oldest one.
+    pub fn later_checkpoints(&self) -> Vec<&Path> {
+        self.open
+            .iter()
+            .skip(1)
+            .flat_map(|save| &save.checkpoints)
+            .map(PathBuf::as_path)
+            .collect()
+    }
+
+    /// Whether the oldest save can no longer become a checkpoint once this write happens.
+    pub fn spoils_oldest(&self, write: &Write, author: &Author) -> bool {
+        let is_hit = |save: &Save| {
+            let is_own = save.jobs.contains(&(author.process, author.job));
+            let mut paths = write.path.iter().chain(&write.source);
+            save.is_over
+                && !is_own
+                && (!save.failed.is_empty() || paths.any(|path| overlaps(&save.checkpoints, path)))
+        };
+        self.open.len() > OPEN_MAX || self.open.iter().any(is_hit)
+    }
+
+    pub fn may_end_before(&self, write: &Write, record: &Record, timeline: &Timeline) -> bool {
+        self.open
+            .back()
+            .is_some_and(|save| self.is_next(save, write, record, timeline, true))
+    }
+
+    /// Marks the newest save as over if this write belongs to the next one. `looks_whole`: whether it is like the save before.
+    pub fn end_before(
+        &mut self,
+        write: &Write,
+        record: &Record,
+        timeline: &Timeline,
+        looks_whole: bool,
+    ) {
+        let job = (record.author.process, record.author.job);
+        let is_of_older = self
+            .open
+            .iter()
+            .rev()
+            .skip(1)
+            .any(|save| save.jobs.contains(&job));
+        let is_next =
+            |save| !is_of_older && self.is_next(save, write, record, timeline, looks_whole);
+        if self.open.back().is_some_and(is_next)
+            && let Some(save) = self.open.back_mut()
+        {
+            save.is_over = true;
+            // One thread may write all checkpoints.
+            save.jobs.remove(&job);
+        }
+    }
+
+    fn is_next(
+        &self,
+        save: &Save,
+        write: &Write,
+        Record { author, time, .. }: &Record,
+        timeline: &Timeline,
+        looks_whole: bool,
+    ) -> bool {
+        // A new process, such as one for each epoch, takes the place of the last. Any other process is a further rank.
+        let successor = save
+            .writers
+            .values()
+            .next()
+            .filter(|_| author.began > save.moment.start);
+        let Some((steps, first_site, first_path)) = save.writers.get(&author.process).or(successor)
+        else {
+            return false;
+        };
+        let checkpoint = self.checkpoint_of(write);
+        let mut paths = write.path.iter().chain(&write.source);
+        if author.steps > *steps {
+            return checkpoint.is_some() || paths.any(|path| overlaps(&save.checkpoints, path));
+        }
+        // From here on, no step has been seen since the save began.
+        let is_new_job = author.job > 0 && author.began > save.moment.end;
+        let has_reported = (author.job == 0 || is_new_job)
+            && timeline.reports.has_any(
+                save.moment.end,
+                if is_new_job { author.began } else { *time },
+            );
+        let is_finishing = checkpoint.is_some()
+            && write
+                .source
+                .as_ref()
+                .is_some_and(|draft| overlaps(&save.paths, draft));
+        if is_finishing || write.change == Change::Failed {
+            return false;
+        }
+        let is_part = |path: &Path| {
+            save.checkpoints.iter().any(|own| {
+                own == path || ranks::compare(own, path, self.processes) == Some(Ranks::Named)
+            })
+        };
+        let overwrites =
+            write.change != Change::Edit && paths.clone().any(|path| overlaps(&save.paths, path));
+        if !overwrites && checkpoint.is_none_or(is_part) {
+            let is_leading =
+                self.leading_sites.contains(&write.site) && author.job == 0 && checkpoint.is_none();
+            // A file that is only ever edited is saved again when the same code returns to it after a report.
+            return is_leading
+                || (has_reported
+                    && write.site == *first_site
+                    && write.path.as_ref() == Some(first_path));
+        }
+        // It writes a file of the save again, or begins another checkpoint. Some saves do that, too.
+        let is_first_again = checkpoint.is_some()
+            && write
+                .path
+                .as_deref()
+                .is_some_and(|path| is_numbered_alike(path, first_path));
+        let is_whole_checkpoint = |path: &PathBuf| {
+            save.checkpoints
+                .iter()
+                .any(|own| own.starts_with(path) || save.paths.contains(own))
+        };
+        let is_known = |first: &Duration| *first < save.moment.start;
+        let is_new_code = checkpoint.is_some()
+            && self.sites.values().any(is_known)
+            && !self.sites.contains_key(&write.site);
+        has_reported
+            || (is_first_again && write.site == *first_site && save.failed.is_empty())
+            || (looks_whole
+                && (is_new_code
+                    || (is_first_again && *steps == 0)
+                    || (overwrites && paths.any(is_whole_checkpoint))))
+    }
+
+    /// `answered`: when the script may go on.
+    pub fn add_write(
+        &mut self,
+        write: &Write,
+        Record { author, time, .. }: &Record,
+        step_count: u64,
+        answered: Duration,
+    ) {
+        let Some(path) = &write.path else { return };
+        let job = (author.process, author.job);
+        let checkpoint = self.checkpoint_of(write);
+        if checkpoint.is_none() && self.sites.is_empty() && write.change != Change::Remove {
+            self.leading_sites.insert(write.site);
+        }
+        let is_background =
+            author.job > 0 || (step_count > 0 && !self.steps.contains_key(&author.process));
+        let own = self.open.iter().position(|save| save.jobs.contains(&job));
+        if checkpoint.is_some() && own.is_none() && self.open.back().is_none_or(|save| save.is_over)
+        {
+            // A thread or process from before the last save, or from before the training, gets its weights at an unknown time.
+            let is_dated = author.began > self.last_start && (author.steps > 0 || step_count == 0);
+            let (start, steps) = match (is_background, is_dated) {
+                (false, _) => (*time, Some(step_count)),
+                (true, true) => (author.began, Some(author.steps)),
+                (true, false) => (*time, None),
+            };
+            let moment = Moment {
+                start,
+                end: start,
+                known: steps.map(|steps| (steps, write.site)),
+            };
+            self.open.push_back(Save {
+                moment,
+                ..Save::default()
+            });
+            self.last_start = start;
+            self.is_last_in_background = is_background;
+        }
+        let Some(save) = own
+            .or(self.open.len().checked_sub(1))
+            .and_then(|index| self.open.get_mut(index))
+        else {
+            return;
+        };
+        match write.change {
+            Change::Failed if overlaps(&save.paths, path) => _ = save.failed.insert(path.clone()),
+            Change::Failed | Change::Edit => {}
+            Change::Replace | Change::Name | Change::Remove => _ = save.failed.remove(path),
+        }
+        if !is_background
+            && !save.is_over
+            && save
+                .writers
+                .get(&author.process)
+                .is_none_or(|own| own.0 == author.steps)
+        {
+            save.moment.end = answered;
+        }
+        let Some(checkpoint) = checkpoint else { return };
+        if self.jobs.contains_key(&job)
+            && save
+                .moment
+                .known
+                .is_some_and(|(steps, _)| steps <= author.steps)
+        {
+            save.jobs.insert(job);
+        } else {
+            save.may_grow |= is_background;
+        }
+        self.sites.entry(write.site).or_insert(save.moment.start);
+        let own = (author.steps, write.site, path.clone());
+        let is_alone = save.writers.len() == 1 && !is_background;
+        let first = save
+            .writers
+            .entry(author.process)
+            .or_insert_with(|| own.clone());
+        // What was written so far did not look whole, and the script begins again.
+        if write.change != Change::Edit
+            && first.1 != own.1
+            && (*path == first.2
+                || (!save.checkpoints.contains(checkpoint) && is_numbered_alike(path, &first.2)))
+        {
+            *first = own;
+            if is_alone {
+                save.moment.start = *time;
+            }
+        }
+        save.checkpoints.insert(checkpoint.to_owned());
+        save.paths.insert(path.clone());
+    }
+
+    /// The checkpoint to which a write adds.
+    fn checkpoint_of<'a>(&self, write: &'a Write) -> Option<&'a Path> {
+        let path = write
+            .path
+            .as_deref()
+            .filter(|_| !matches!(write.change, Change::Remove | Change::Failed))?;
+        checkpoint_above(&self.pattern, path)
+    }
+}
+
+fn overlaps(paths: &BTreeSet<PathBuf>, other: &Path) -> bool {
+    paths
+        .iter()
+        .any(|path| path.starts_with(other) || other.starts_with(path))
+}
+
+fn is_numbered_alike(one: &Path, other: &Path) -> bool {
+    ranks::without_numbers(one) == ranks::without_numbers(other)
+}

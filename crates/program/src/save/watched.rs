@@ -1,0 +1,256 @@
+//! Gives the checkpoints that a program writes by itself a step and a value, and saves them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use bonfire_runtime::executor::trial::Position;
+
+use super::checkpoint::PendingCheckpoint;
+use super::shards::delete;
+use super::watch::{Activity, Evaluation, Exit, Found, Place, Watcher};
+use crate::Run;
+use crate::report::hook::{Hook, now};
+use crate::report::metrics::MetricsLine;
+
+const POSITIONS_MAX: usize = 10_000;
+
+const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, because the validation after it paused for five seconds. Let \
+metrics read only the final value, or call bonfire.save after the validation";
+
+pub struct Watched {
+    watcher: Watcher,
+    /// The position of the last evaluation, and by their steps those of the evaluations before a rung.
+    evaluated: Option<Position>,
+    positions: BTreeMap<u64, Position>,
+    /// The epoch and the step of the last evaluation, as the program has given them.
+    given: (Option<f64>, Option<u64>),
+    /// The step of the last checkpoint. The coordinator keeps only one for each step.
+    saved_step: Option<u64>,
+    /// Whether the last value is that of a checkpoint which was written before it.
+    is_value_taken: bool,
+    is_hurried: bool,
+    is_signalled: bool,
+}
+
+impl Watched {
+    pub fn hook(&self) -> Option<&Hook> {
+        self.watcher.hook.as_ref()
+    }
+
+    /// See [`Watcher::set_read`].
+    pub fn set_read(&self, time: Duration) {
+        self.watcher.set_read(time);
+    }
+
+    /// `saved_step`: that of the checkpoint from which the program continues.
+    pub fn new(watcher: Watcher, saved_step: Option<u64>) -> Watched {
+        Watched {
+            watcher,
+            evaluated: None,
+            positions: BTreeMap::new(),
+            given: (None, None),
+            saved_step,
+            is_value_taken: false,
+            is_hurried: false,
+            is_signalled: false,
+        }
+    }
+}
+
+/// Counted from 1970. Without the hook, the time of the metrics file is nearer to the truth than the time at which it is read, and
+/// comes from the same clock as that of the checkpoints.
+fn time_of(line: &MetricsLine, metrics: &Path, hook: Option<&Hook>) -> Duration {
+    let told = || hook?.time_of_offset(line.offset, line.logged.unwrap_or_else(now));
+    if let Some(time) = line.time.or_else(told).or(line.logged) {
+        return time;
+    }
+    let time = fs::metadata(metrics).and_then(|file| file.modified());
+    let time = time.unwrap_or_else(|_| SystemTime::now());
+    time.duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+}
+
+impl Run<'_> {
+    /// Must be called after a line with the objective was handled. `value`: `None` if it is not finite. Without an objective, that holds for
+    /// all lines and their first metric.
+    pub fn note_evaluation(&mut self, value: Option<f64>, line: &MetricsLine) {
+        let position = self.current_position();
+        let Some(watched) = &mut self.started.watched else {
+            return;
+        };
+        let given = (line.epoch, line.step);
+        let is_repeat =
+            std::mem::replace(&mut watched.given, given) == given && given != (None, None);
+        watched.evaluated = Some(position);
+        watched
+            .positions
+            .extend((!self.is_at_rung).then_some((position.step, position)));
+        if watched.positions.len() > POSITIONS_MAX {
+            watched.positions.pop_first();
+        }
+        let evaluation = Evaluation {
+            time: time_of(line, &self.started.folder.metrics, watched.hook()),
+            may_be_late: line.may_be_late,
+            position,
+            value,
+            is_repeat,
+            is_at_rung: self.is_at_rung,
+            is_after_rung: self.is_after_rung,
+        };
+        watched.watcher.add_evaluation(evaluation);
+        if std::mem::take(&mut watched.is_value_taken) && is_repeat {
+            self.warn("checkpoint-value", REPLACED_VALUE);
+        }
+    }
+
+    /// Must be called after the program has printed a new epoch or step without any metric.
+    pub fn note_move(&self, line: &MetricsLine) {
+        if let Some(watched) = &self.started.watched {
+            watched
+                .watcher
+                .add_move(time_of(line, &self.started.folder.metrics, watched.hook()));
+        }
+    }
+
+    pub fn checkpoint_activity(&self) -> Activity {
+        let watched = self.started.watched.as_ref();
+        watched.map_or_else(Activity::default, |watched| watched.watcher.activity())
+    }
+
+    /// Must be called when the program gets SIGTERM, from here or from outside.
+    pub fn note_signal(&mut self) {
+        if let Some(watched) = &mut self.started.watched
+            && !std::mem::replace(&mut watched.is_signalled, true)
+        {
+            watched.watcher.interrupt();
+        }
+    }
+
+    /// Saves the checkpoints that are complete. `exit`: set if the program has ended.
+    pub fn save_watched(&mut self, exit: Option<Exit>) {
+        let Some(watched) = &mut self.started.watched else {
+            return;
+        };
+        let watcher = &watched.watcher;
+        if !watched.is_hurried && self.trial.requested_end().is_some() {
+            watched.is_hurried = true;
+            watcher.hurry();
+        }
+        for found in exit.map_or_else(|| watcher.take(), |exit| watcher.finish(exit)) {
+            let folder = found.copy.parent().map(Path::to_owned);
+            let Some((at, value)) = self.place(&found) else {
+                folder.iter().for_each(|folder| delete(folder));
+                continue;
+            };
+            let value = value.filter(|_| !self.evaluations.is_cut_short(at.step));
+            if let (Place::At(own), Some(_)) = (found.place, value) {
+                self.saves.note_delay(found.start.saturating_sub(own.time));
+                if let Some(watched) = &mut self.started.watched {
+                    let is_newest = watched.evaluated.is_some_and(|last| last.step == at.step);
+                    watched.is_value_taken = is_newest && own.time > found.start;
+                }
+            }
+            self.saves.add_checkpoint(at.step);
+            self.evaluations.release_up_to(at.step);
+            self.report_values();
+            self.checkpoints += 1;
+            let mut pending = PendingCheckpoint::new(self.trial, self.checkpoints, at, value);
+            pending.linked = folder.clone().map(|folder| (folder, found.versions));
+            self.started.shards.write(found.copy, folder, pending);
+        }
+    }
+
+    /// The position and the value of a checkpoint. `None` if it is not kept.
+    fn place(&mut self, found: &Found) -> Option<(Position, Option<f64>)> {
+        let watched = self.started.watched.as_mut()?;
+        let after = match found.place {
+            // Without an objective, no value has to be at the same step, so any free one will do.
+            place if self.trial.spec.objective.metric.is_empty() => {
+                let free = watched.saved_step.map_or(0, |used| used + 1);
+                let mut at = match place {
+                    Place::At(at) => at.position,
+                    Place::After(_) | Place::Start => self.current_position(),
+                };
+                at.step = at.step.max(free);
+                self.started.watched.as_mut()?.saved_step = Some(at.step);
+                return Some((at, None));
+            }
+            // A trial that continued from a later state would skip evaluations which the scheduler has not seen.
+            Place::At(at) if at.is_after_rung || (self.is_at_rung && at.value.is_none()) => {
+                return None;
+            }
+            Place::At(at) if Some(at.position.step) > watched.saved_step => {
+                watched.saved_step = Some(at.position.step);
+                self.is_saved_at_rung |= at.is_at_rung;
+                return Some((at.position, at.value));
+            }
+            // The program repeats the step of its restored checkpoint. With the next step, this save would push each later one off its value.
+            Place::At(at)
+                if Some(at.position.step) == watched.saved_step
+                    && self.checkpoints == 0
+                    && !found.is_last =>
+            {
+                return None;
+            }
+            Place::At(at) => Some(at.position.step),
+            Place::After(step) => step,
+            // It must not take the step of the first value from the checkpoint that follows.
+            Place::Start
+                if watched.saved_step.is_none()
+                    && !self.position.has_step_zero
+                    && watched.evaluated.is_none_or(|at| at.step > 0) =>
+            {
+                watched.saved_step = Some(0);
+                self.position.taken = Some(0);
+                let at = Position {
+                    step: 0,
+                    epoch: 0,
+                    ..self.current_position()
+                };
+                return Some((at, None));
+            }
+            Place::Start if found.is_last => None,
+            Place::Start => return None,
+        };
+        let evaluated_step = watched.evaluated.map(|at| at.step);
+        // The program has been evaluated since. The checkpoint needs a free step before the next evaluation, if need be that of the last.
+        if after != evaluated_step && (self.is_at_rung || !found.is_last) {
+            let before = *watched.positions.get(&after?)?;
+            let next = watched
+                .positions
+                .range(before.step + 1..)
+                .next()
+                .map(|(step, _)| *step)
+                .or(evaluated_step)?;
+            let step =
+                (before.step.max(watched.saved_step.unwrap_or(0)) + 1).min(next.checked_sub(1)?);
+            watched.saved_step = Some(Some(step).filter(|step| Some(*step) > watched.saved_step)?);
+            return Some((Position { step, ..before }, None));
+        }
+        if self.is_at_rung {
+            return None;
+        }
+        if let Some(used) = watched.saved_step.max(evaluated_step) {
+            self.position.step = self.position.step.max(used + 1);
+        }
+        watched.saved_step = Some(self.position.step);
+        self.position.taken = watched.saved_step;
+        Some((self.current_position(), None))
+    }
+
+    pub fn current_position(&self) -> Position {
+        let step = self.position.step;
+        Position {
+            step,
+            epoch: if self.program.by_steps {
+                step
+            } else {
+                self.position.epoch as u64
+            },
+            epoch_ends: true,
+            last: false,
+        }
+    }
+}

@@ -1,0 +1,423 @@
+//! Starts a program: prepares its files, variables, cores and container, and connects to the other workers.
+
+pub(super) mod affinity;
+pub(super) mod child;
+mod container;
+mod environment;
+mod files;
+pub(super) mod group;
+mod habits;
+pub(super) mod preloader;
+mod rust;
+mod torchrun;
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::process::Command;
+
+use bonfire_domain::arguments::command_of;
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::spec::{PrintedMetrics, Program, Spec, Torchrun};
+use bonfire_launch::ports::PortClaim;
+use bonfire_launch::secrets::secrets_of;
+use bonfire_launch::variables::METRICS;
+use bonfire_launch::variables::Variables;
+use bonfire_launch::variables::worker_variables;
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::machine::process::SAME_BINARY;
+use bonfire_runtime::machine::process::tree::kill_descendants;
+use bonfire_runtime::protocol::frames::LocalProgram;
+use nix::sys::signal::Signal;
+
+use self::affinity::Cores;
+use self::child::{Child, decide_end};
+use self::container::Launcher;
+use self::environment::Environment;
+use self::preloader::Preloader;
+use super::attach::Clients;
+use super::folder::{Folder, Origin};
+use super::report::hook::Hook;
+use super::report::printed::Printed;
+use super::report::sources::{Sources, first_printed_epoch};
+use super::save::shards::Shards;
+use super::save::watch::{self, Watcher};
+use super::save::watched::Watched;
+use super::team::link::Link;
+use super::team::machines::Machine;
+use super::team::{Phase, Team};
+use super::{READ_INTERVAL, io_failed};
+
+pub(super) use self::container::warn_of_lost_files;
+
+/// Environment variable with the address for MLflow's client.
+const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
+/// Environment variable with the path of the restored checkpoint.
+pub(super) const RESUME: &str = "BONFIRE_RESUME";
+
+/// A running program, and what it uses.
+pub(super) struct Started {
+    pub folder: Folder,
+    pub variables: Variables,
+    /// Texts that must not be shown.
+    pub secrets: Vec<String>,
+    pub child: Child,
+    pub sources: Sources,
+    pub shards: Shards,
+    /// Set if this worker saves what `checkpoint.files` names.
+    pub watched: Option<Watched>,
+    /// Set if its members share a working directory, or save what `checkpoint.files` names.
+    pub team: Option<Team>,
+    /// Keeps the environment of the program from being deleted.
+    _environment: Option<Environment>,
+    pub cores: Cores,
+    pub clients: Clients,
+    /// In place: the files from before the program.
+    pub earlier: super::here::Earlier,
+    _ports: Vec<PortClaim>,
+}
+
+struct Launch<'a> {
+    trial: &'a Trial<'a>,
+    program: &'a Program,
+    local: &'a LocalProgram,
+    folder: Folder,
+    machine: Machine,
+    variables: Variables,
+    /// Those that the spec names, as they were before bonfire added its own.
+    named: Variables,
+    secrets: Vec<String>,
+}
+
+/// `sweep`: the spec with the search.
+///
+/// # Errors
+/// How the attempt ends if the program cannot start.
+pub(super) fn start(
+    trial: &Trial<'_>,
+    program: &Program,
+    sweep: &Spec,
+    local: &LocalProgram,
+    preloader: Option<&mut Preloader>,
+) -> Result<Started, AttemptEnd> {
+    let mut launch = Launch::new(trial, program, local)?;
+    let environment = launch.set_up()?;
+    let image = program.image.as_deref().map(|name| launch.image(name));
+    let image = image.transpose()?;
+    let has_checkpoints = trial.begin.resume.is_some() || !program.checkpoint_files.is_empty();
+    let mut joined = group::join(trial, has_checkpoints || launch.is_shared())?;
+    let mut link = joined.others.as_mut().and_then(|others| others.team.take());
+    let origin = launch.add_inputs(
+        environment.as_ref(),
+        preloader.as_deref(),
+        link.as_mut().map(|(link, _)| link),
+    )?;
+    let earlier = launch.move_in(origin.as_ref())?;
+    let resume = launch
+        .variables
+        .0
+        .get(RESUME)
+        .filter(|_| trial.begin.resume.is_some());
+    let command = &command_of(
+        program,
+        sweep,
+        &trial.begin.order.parameters,
+        resume.map(Path::new),
+    );
+    if Torchrun::find(&program.command)
+        .is_some_and(|torchrun| !torchrun.port_arguments().is_empty())
+    {
+        eprintln!("torchrun's --master-port is left out: each trial gets a port of its own");
+    }
+    let (others, launch_variables, ports) =
+        joined.launch(trial, command, local.threads, &launch.folder.error);
+    for (name, value) in launch_variables {
+        launch.variables.set_default(program, name, value);
+    }
+    if let Some(others) = &others {
+        let written = launch.write_membership(&others.membership);
+        written.map_err(io_failed("write the member list"))?;
+    }
+    let all_upload = others.as_ref().is_some_and(|others| others.all_upload);
+    let group = others.map(|others| others.group);
+    let shards = Shards::start(
+        trial,
+        launch.folder.shards.clone(),
+        group,
+        local.blobs.clone(),
+        all_upload,
+    );
+    let shards = shards.map_err(io_failed("start a thread"))?;
+    let (watched, team) = launch
+        .watch(command, origin, link)
+        .map_err(io_failed("watch checkpoint.files"))?;
+    let variables = &mut launch.variables.0;
+    let sources = Sources::prepare(trial, program, sweep, &launch.folder, variables);
+    launch.warn_of_overwritten();
+    let cores = Cores::claim(
+        local.threads,
+        trial.spec.resources.gpu > 0.0,
+        &local.gpu_nodes,
+    );
+    let (mut command, launcher) = match &image {
+        Some(image) => launch.in_container(image, command, &cores)?,
+        None => (launch.command(command), None),
+    };
+    command.current_dir(&launch.folder.work);
+    cores.restrict(&mut command);
+    let hook = watched.as_ref().and_then(Watched::hook).cloned();
+    let mut clients = Clients::new();
+    let child = launch.spawn(command, launcher, preloader, &cores, hook, &mut clients)?;
+    Ok(Started {
+        folder: launch.folder,
+        variables: launch.variables,
+        secrets: launch.secrets,
+        child,
+        sources,
+        shards,
+        watched,
+        team,
+        _environment: environment,
+        cores,
+        clients,
+        earlier,
+        _ports: ports,
+    })
+}
+
+impl<'a> Launch<'a> {
+    fn new(
+        trial: &'a Trial<'a>,
+        program: &'a Program,
+        local: &'a LocalProgram,
+    ) -> Result<Launch<'a>, AttemptEnd> {
+        let variables = Variables::new(program, &worker_variables(), local.threads);
+        let mut variables = variables.map_err(|name| {
+            let kind = if program.secrets.contains(&name) {
+                "secret"
+            } else {
+                "variable"
+            };
+            let text = format!("the {kind} {name} is not set in the environment of this worker");
+            failed(Failure::Unusable, text)
+        })?;
+        let named = variables.named(program);
+        variables.let_ranks_divide(program, local.threads);
+        variables.0.extend(local.gpu_variables.iter().cloned());
+        // A program may use its own MLflow server.
+        if !variables.0.contains_key(MLFLOW_URI) {
+            variables.0.extend(local.mlflow_variables.iter().cloned());
+            variables.exclude_from_proxy();
+        }
+        let mut secrets = secrets_of(&program.secrets);
+        // This address contains a secret, and MLflow's client prints it.
+        let uri = local
+            .mlflow_variables
+            .iter()
+            .find(|(name, _)| name == MLFLOW_URI);
+        secrets.extend(uri.map(|(_, uri)| uri.clone()));
+        secrets.extend(local.data_address.clone());
+        let folder = Folder::make(&trial.begin.spool, &local.trial_dir);
+        let folder = folder.map_err(io_failed("make the trial's folder"))?;
+        set(&mut variables, "BONFIRE_PARAMS", &folder.params);
+        set(&mut variables, METRICS, &folder.metrics);
+        set(&mut variables, "BONFIRE_STOP", &folder.stop);
+        set(&mut variables, "BONFIRE_SAVES", &folder.saves);
+        if program.image.is_none() {
+            variables.add_import_path(&local.worker_dir);
+        }
+        Ok(Launch {
+            trial,
+            program,
+            local,
+            folder,
+            machine: Machine::alone(),
+            variables,
+            named,
+            secrets,
+        })
+    }
+
+    fn warn_of_overwritten(&self) {
+        let mut given = self.variables.clone();
+        if self.local.engine.is_some() && !self.local.is_detached() {
+            given.0.remove("HOME"); // Apptainer only takes its own option for that
+        }
+        if let Some(text) = given.overwritten(&self.named)
+            && self.trial.is_reporter()
+        {
+            self.trial.outbox.warn("env", &text);
+        }
+    }
+
+    fn failed_step(&self, step: &str, error: &str) -> AttemptEnd {
+        match self.trial.requested_end() {
+            Some(save) => AttemptEnd::on_order(save),
+            None => failed(Failure::Command, format!("{step}: {error}")),
+        }
+    }
+
+    /// Must be called before the program starts.
+    ///
+    /// - `restored`: the checkpoint from which it continues.
+    fn watch(
+        &self,
+        command: &[String],
+        restored: Option<Origin>,
+        link: Option<(Link, Phase)>,
+    ) -> io::Result<(Option<Watched>, Option<Team>)> {
+        let trial = self.trial;
+        let program = self.program;
+        // Otherwise they have only met to restore the checkpoint.
+        let link = link.filter(|_| self.is_shared() || !program.checkpoint_files.is_empty());
+        let team = |service| link.map(|(link, phase)| Team::start(trial, link, phase, service));
+        if program.checkpoint_files.is_empty() {
+            return Ok((None, team(None).transpose()?));
+        }
+        let is_detached = self.local.is_detached();
+        if !trial.is_reporter() {
+            let service = watch::serve(
+                trial,
+                program,
+                &self.folder,
+                self.owns_folder() && !self.folder.is_in_place(),
+                is_detached,
+            )?;
+            return Ok((None, team(Some(service)).transpose()?));
+        }
+        let team = team(None).transpose()?;
+        // Other launchers start a process for each GPU.
+        let on_each = Torchrun::find(command).and_then(|torchrun| torchrun.processes());
+        let on_each = on_each.unwrap_or(trial.spec.resources.gpu as u32).max(1);
+        let members = trial
+            .begin
+            .member
+            .as_ref()
+            .map_or(1, |member| member.members);
+        let watcher = Watcher::start(
+            trial,
+            program,
+            &self.folder,
+            restored,
+            is_detached,
+            team.as_ref().map(Team::handle),
+            on_each.saturating_mul(members.into()),
+        )?;
+        let from = trial.begin.order.from.as_ref();
+        let watched = Watched::new(watcher, from.map(|from| from.step));
+        Ok((Some(watched), team))
+    }
+
+    #[allow(unsafe_code)]
+    fn command(&self, arguments: &[String]) -> Command {
+        let mut executable = arguments.first().cloned().unwrap_or_default();
+        // Uses the binary of the worker, wherever it is installed. Its path is not valid any more after an upgrade.
+        if executable == "bonfire" {
+            let path = std::env::current_exe().ok().filter(|path| path.exists());
+            let path = path.unwrap_or_else(|| SAME_BINARY.into());
+            executable = path.display().to_string();
+        }
+        let mut command = self.variables.command(&executable);
+        command.args(arguments.iter().skip(1));
+        if let Some(mask) = self.program.here.as_ref().and_then(|here| here.umask) {
+            // SAFETY: the closure only makes a system call.
+            unsafe {
+                std::os::unix::process::CommandExt::pre_exec(&mut command, move || {
+                    libc::umask(mask);
+                    Ok(())
+                });
+            }
+        }
+        command
+    }
+
+    fn spawn(
+        &self,
+        command: Command,
+        launcher: Option<Launcher>,
+        preloader: Option<&mut Preloader>,
+        cores: &Cores,
+        hook: Option<Hook>,
+        clients: &mut Clients,
+    ) -> Result<Child, AttemptEnd> {
+        let metrics = PrintedMetrics::new(&self.program.metrics);
+        let metrics = metrics.map_err(|e| failed(Failure::Unusable, e))?;
+        let mut printed = Printed::new(
+            metrics,
+            first_printed_epoch(self.trial, self.program),
+            &self.trial.spec.objective.metric,
+        );
+        printed.hook = hook;
+        let file = File::options().append(true).open(&self.folder.metrics);
+        let mut file = file.map_err(io_failed("open the file for metrics"))?;
+        let needs_times =
+            !self.program.checkpoint_files.is_empty() || self.program.metrics.contains_key("epoch");
+        let on_line = move |line: &str| {
+            if let Err(error) = printed.record(line, &mut file, needs_times) {
+                eprintln!("cannot record a printed metric: {error}");
+            }
+        };
+        let executable = command.get_program().to_owned();
+        let trial = self.trial;
+        let secrets = self.secrets.clone();
+        let started = match preloader {
+            _ if self.program.console => Child::start_with(
+                |_| clients.start_job(trial, command),
+                None,
+                trial,
+                secrets,
+                on_line,
+            ),
+            Some(preloader) => {
+                let fork = |output: io::PipeWriter| {
+                    preloader.start_trial(
+                        trial,
+                        command,
+                        &self.variables,
+                        &cores.numbers(),
+                        &output,
+                    )
+                };
+                Child::start_with(fork, None, trial, secrets, on_line)
+            }
+            None => Child::start(command, launcher, trial, secrets, on_line),
+        };
+        started.map_err(|e| match trial.requested_end() {
+            Some(save) => AttemptEnd::on_order(save),
+            None => failed(
+                Failure::Unusable,
+                format!("cannot start {executable:?}: {e}"),
+            ),
+        })
+    }
+}
+
+fn set(variables: &mut Variables, name: &str, path: &Path) {
+    let path = path.display().to_string();
+    variables.0.insert(name.to_owned(), path);
+}
+
+/// Runs a command until it ends, or until the attempt must end. Calls `on_wait` regularly.
+fn run_to_end(
+    trial: &Trial<'_>,
+    command: Command,
+    secrets: &[String],
+    on_wait: impl Fn(),
+) -> Result<(), String> {
+    let child = Child::start(command, None, trial, secrets.to_vec(), |_| {});
+    let mut child = child.map_err(|e| e.to_string())?;
+    while !child.has_ended(trial) {
+        if trial.requested_end().is_some() {
+            child.signal(Signal::SIGKILL);
+        }
+        on_wait();
+        child.wait(trial, READ_INTERVAL, false);
+    }
+    let (status, kernel_oom) = child.status();
+    kill_descendants();
+    match decide_end(&status, kernel_oom, &child.finish_log()) {
+        AttemptEnd::Reached => Ok(()),
+        AttemptEnd::Failed { detail, .. } => Err(detail),
+        other => Err(other.to_string()),
+    }
+}

@@ -1,0 +1,311 @@
+//! Fills the working directory of a program, and restores its checkpoint. The first member on a machine does that for the others there.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::process::Command;
+
+use bonfire_domain::arguments::json_for_yaml;
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::spec::Workdir;
+use bonfire_domain::view::{parameters_json, value_json};
+use bonfire_launch::parameter_file::ParameterFile;
+use bonfire_runtime::protocol::spool::{note_sent, versions_below};
+use serde_json::json;
+
+use super::environment::Environment;
+use super::preloader::Preloader;
+use super::{Launch, RESUME, group, habits, run_to_end, set};
+use crate::folder::{self, Origin};
+use crate::here;
+use crate::save::watch::checkpoint_above;
+use crate::team::link::Link;
+use crate::team::machines::{Folders, Machine};
+use crate::{io_failed, root_cause};
+
+impl Launch<'_> {
+    /// Runs `setup` if this worker has not done so yet.
+    pub(super) fn set_up(&mut self) -> Result<Option<Environment>, AttemptEnd> {
+        let Some(setup) = &self.program.setup else {
+            return Ok(None);
+        };
+        let trial = self.trial;
+        let archive = self.local.archive.as_ref();
+        let mut run = |command: Command| run_to_end(trial, command, &self.secrets, || {});
+        let parent = self.local.worker_dir.join("environments");
+        let seen = self.variables.affecting_setup(self.program);
+        let created = Environment::ensure(
+            &parent,
+            setup,
+            archive,
+            &seen,
+            &mut self.variables,
+            &mut run,
+        );
+        let created = created.map_err(|e| self.failed_step("setup", &e))?;
+        if let Some(installed) = created.installed() {
+            eprintln!("installed: {installed}");
+        }
+        Ok(Some(created))
+    }
+
+    /// Provides the files, the data, the checkpoint and the parameters. `link`: to the other members, which do the same meanwhile.
+    pub(super) fn add_inputs(
+        &mut self,
+        environment: Option<&Environment>,
+        preloader: Option<&Preloader>,
+        mut link: Option<&mut Link>,
+    ) -> Result<Option<Origin>, AttemptEnd> {
+        let trial = self.trial;
+        if let Some(link) = link.as_deref_mut() {
+            let folders = Folders {
+                spool: trial.begin.spool.clone(),
+                trial: self.local.trial_dir.clone(),
+            };
+            self.machine = Machine::find(link, folders).map_err(|e| self.missed_others(e))?;
+        }
+        // A preloader needs the files in any case.
+        if self.owns_folder() || preloader.is_some() {
+            self.fill(environment, preloader)?;
+        }
+        self.add_kernel_tools()
+            .map_err(io_failed("write cubecl.toml"))?;
+        // Restored files count as written by the program, but only on the first member: the others have the same.
+        let note = || note_sent(&trial.begin.spool).map_err(io_failed("list the files"));
+        if trial.is_reporter() {
+            note()?;
+        } else if let Some(host) = self.machine.host.as_ref().filter(|_| !self.owns_folder()) {
+            let shared = self.folder.work_in(&host.trial);
+            shared.map_err(io_failed("use the shared working directory"))?;
+        }
+        let members = trial.begin.order.members.len();
+        if members > 1 && trial.is_reporter() {
+            let is_split = self.machine.members < members;
+            habits::warn(trial, self.program, &self.folder.work, is_split);
+        }
+        let origin = self.restore(&mut link)?;
+        if self.owns_folder() && !trial.is_reporter() {
+            note()?;
+        }
+        if !self.local.data.is_empty() {
+            let linked = self.folder.link_data(&self.local.data);
+            linked.map_err(io_failed("link the data"))?;
+            set(&mut self.variables, "BONFIRE_DATA", &self.folder.data);
+        }
+        if let Some(folder) = &self.local.data_folder {
+            set(&mut self.variables, "BONFIRE_DATA", folder);
+        }
+        if let Some(address) = &self.local.data_address {
+            self.variables
+                .0
+                .insert("BONFIRE_FILES".to_owned(), address.clone());
+        }
+        self.write_parameters()?;
+        self.prepare_wandb()
+            .map_err(io_failed("write the parameters"))?;
+        // After the restore, which may have brought the file of a fork's parent.
+        if let Some(name) = self
+            .program
+            .parameter_file
+            .as_ref()
+            .filter(|_| self.owns_folder())
+        {
+            let path = self.folder.work.join(name);
+            let parameters = parameters_json(&trial.begin.order.parameters);
+            let text = ParameterFile::read(&path).and_then(|file| file.with(&parameters));
+            let text = text.map_err(|problem| {
+                failed(
+                    Failure::Unusable,
+                    format!("parameter_file: {name} {problem}"),
+                )
+            })?;
+            // The file may be a link to that of other trials.
+            fs::remove_file(&path)
+                .and_then(|()| fs::write(&path, text))
+                .map_err(io_failed("write parameter_file"))?;
+        }
+        // No program may start in a folder that is not filled yet.
+        self.wait_for_all(&mut link)?;
+        Ok(origin)
+    }
+
+    /// With `workdir: here`, makes the user's folder the working directory.
+    pub(super) fn move_in(
+        &mut self,
+        restored: Option<&Origin>,
+    ) -> Result<here::Earlier, AttemptEnd> {
+        let Some(place) = &self.program.here else {
+            return Ok(here::Earlier::default());
+        };
+        let unusable = |error: io::Error| {
+            failed(
+                Failure::Command,
+                format!("cannot work in {}: {error}", place.folder),
+            )
+        };
+        fs::read_dir(&place.folder).map_err(unusable)?;
+        self.folder.work = place.folder.clone().into();
+        if let Some(Origin { path, .. }) = restored {
+            let own = self.folder.work.join(path);
+            let _reading = self.trial.outbox.storing();
+            // The user's file may be a later save, half of one, or that of a fork's parent.
+            let is_of_trial = self
+                .program
+                .checkpoint_files
+                .iter()
+                .any(|pattern| checkpoint_above(pattern, path).is_some());
+            if is_of_trial && here::has_same(&own, &self.folder.private.join(path)) {
+                set(&mut self.variables, RESUME, &own);
+            } else if !self
+                .program
+                .command
+                .iter()
+                .any(|word| word.contains("{resume}") || word.contains(RESUME))
+            {
+                let own = own.display();
+                let trial = &self.trial.begin.order.label;
+                self.trial.outbox.warn("changed-checkpoint", &format!("{own} is not the stored checkpoint of {trial}: the file may be a later save, half of a save, or that of another job. The command has no {{resume}}, so the program may read that file; to put the stored checkpoint there, use bonfire checkpoint export"));
+            } else {
+                eprintln!(
+                    "{} stays as it is; {{resume}} and {RESUME} name a copy of the stored checkpoint",
+                    own.display()
+                );
+            }
+        }
+        if !self.trial.is_reporter() {
+            return Ok(here::Earlier::default());
+        }
+        // The restored files are no outputs.
+        note_sent(&self.trial.begin.spool).map_err(io_failed("list the files"))?;
+        // An earlier start may have written matches that were lost with its worker.
+        let keep = self
+            .program
+            .keep
+            .as_deref()
+            .filter(|_| self.trial.id().attempt.0 == 1);
+        Ok(here::Earlier {
+            matches: here::matches(&self.folder.work, keep.unwrap_or_default())
+                .map_err(unusable)?,
+            restored: versions_below(&self.folder.private).into_iter().collect(),
+        })
+    }
+
+    /// Whether this member fills its working directory, and keeps the files in it.
+    pub(super) fn owns_folder(&self) -> bool {
+        !self.is_shared() || self.machine.host.is_none()
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        matches!(self.program.workdir, Some(Workdir::Shared | Workdir::Here))
+    }
+
+    fn fill(
+        &self,
+        environment: Option<&Environment>,
+        preloader: Option<&Preloader>,
+    ) -> Result<(), AttemptEnd> {
+        let fill_with = |fill: &dyn Fn(&Path) -> io::Result<()>| match preloader {
+            Some(preloader) => preloader.copy_files(&self.folder.work, fill),
+            None => fill(&self.folder.work),
+        };
+        match (environment, &self.local.archive) {
+            (Some(environment), _) => {
+                fill_with(&|to| environment.copy_files(to)).map_err(io_failed("copy the files"))
+            }
+            (None, Some(archive)) => {
+                fill_with(&|to| folder::unpack(archive, to)).map_err(io_failed("unpack the files"))
+            }
+            (None, None) => Ok(()),
+        }
+    }
+
+    fn restore(&mut self, link: &mut Option<&mut Link>) -> Result<Option<Origin>, AttemptEnd> {
+        let Some(checkpoint) = &self.trial.begin.resume else {
+            return Ok(None);
+        };
+        let step = checkpoint.manifest.step;
+        let not_restored = |e: io::Error| match e.kind() {
+            io::ErrorKind::Other => failed(Failure::DamagedCheckpoint { step }, root_cause(&e)),
+            // The checkpoint may be intact, for example if the disk of this machine is full.
+            _ => io_failed("restore the checkpoint")(e),
+        };
+        self.wait_for_all(link)?;
+        if let Some(host) = &self.machine.host {
+            let taken = self.folder.take_checkpoint(&host.spool, self.owns_folder());
+            taken.map_err(not_restored)?;
+        }
+        // The host moves the files next.
+        self.wait_for_all(link)?;
+        let (path, origin) = self.folder.place_checkpoint().map_err(not_restored)?;
+        set(&mut self.variables, RESUME, &path);
+        if let Some(Origin { path, .. }) = &origin {
+            eprintln!("restored {} of step {step}", path.display());
+        }
+        Ok(origin)
+    }
+
+    fn write_parameters(&mut self) -> Result<(), AttemptEnd> {
+        let spec = &self.trial.spec;
+        let order = &self.trial.begin.order;
+        let seed = spec.program_seed(&order.parameters);
+        let seed_variable = self.variables.0.entry("BONFIRE_SEED".to_owned());
+        seed_variable.or_insert_with(|| seed.to_string());
+        let mut params = json!({
+            "seed": value_json(&seed),
+            "parameters": parameters_json(&order.parameters),
+            "epochs": spec.has_planned_length().then_some(spec.train.epochs),
+            "trial": order.label,
+            "attempt": order.id.attempt.without_member().0,
+        });
+        if let Some(from) = &order.from {
+            params["from_epoch"] = json!(from.epoch);
+        }
+        if !self.program.checkpoint_files.is_empty() {
+            // For `bonfire.log`: checkpoints find their values by the time.
+            params["needs_times"] = json!(true);
+        }
+        if self.is_shared() {
+            // For `bonfire.save`: so many of all workers have this working directory.
+            params["sharing"] = json!([self.machine.members, order.members.len().max(1)]);
+        }
+        self.extend_plan(&mut params);
+        let written = fs::write(&self.folder.params, params.to_string());
+        written.map_err(io_failed("write the parameters"))
+    }
+
+    /// Passes the parameters as W&B's agent does, so that they override the defaults in `wandb.config`.
+    fn prepare_wandb(&mut self) -> io::Result<()> {
+        let mut defaults = Vec::new();
+        if self.program.wandb {
+            defaults.extend([
+                ("WANDB_MODE", "offline".to_owned()),
+                ("WANDB_ERROR_REPORTING", "false".to_owned()),
+            ]);
+        }
+        let parameters = parameters_json(&self.trial.begin.order.parameters);
+        if !parameters.is_empty() {
+            let path = self.folder.params.with_file_name("wandb.yaml");
+            let lines = parameters.iter().map(|(name, value)| {
+                format!("{}:\n  value: {}\n", json!(name), json_for_yaml(value))
+            });
+            fs::write(&path, lines.into_iter().collect::<String>())?;
+            defaults.push(("WANDB_SWEEP_PARAM_PATH", path.display().to_string()));
+        }
+        for (name, value) in defaults {
+            self.variables.0.entry(name.to_owned()).or_insert(value);
+        }
+        Ok(())
+    }
+
+    fn wait_for_all(&self, link: &mut Option<&mut Link>) -> Result<(), AttemptEnd> {
+        let all = link.as_mut().map(|link| link.exchange(&true)).transpose();
+        all.map(drop).map_err(|e| self.missed_others(e))
+    }
+
+    /// The member that has left reports the cause, such as a damaged checkpoint. This one must not be faster.
+    fn missed_others(&self, error: io::Error) -> AttemptEnd {
+        let told = self.trial.requested_end().map(AttemptEnd::on_order);
+        told.or_else(|| group::wait_for_restart(self.trial, true))
+            .unwrap_or_else(|| io_failed("wait for the other workers")(error))
+    }
+}

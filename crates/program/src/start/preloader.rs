@@ -1,0 +1,175 @@
+//! Starts the trials of a Python function (`bonfire.tune`) as forks of a process that has already imported its modules.
+//!
+//! Each executor has at most one such preloader. It is `python/bonfire/_runner/_preload.py`, which comes with the files of the sweep. On its
+//! standard input, a socket, it gets a line of JSON for each trial, and answers with the id of the trial's process. It forks twice, so that
+//! this process becomes a child of the executor, like any other program.
+
+use std::fs;
+use std::io::{self, BufRead, BufReader, ErrorKind, PipeWriter, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use bonfire_domain::spec::Program;
+use bonfire_launch::files::remove;
+use bonfire_launch::variables::METRICS;
+use bonfire_launch::variables::Variables;
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::machine::process::tree;
+use bonfire_runtime::protocol::frames::LocalProgram;
+use bonfire_runtime::protocol::spool::{metrics_file, preloader_folder};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
+use nix::unistd::Pid;
+use serde_json::json;
+
+use crate::READ_INTERVAL;
+use crate::folder::copy;
+
+/// The folder among a program's files with the function and its values. Only the preloader needs it.
+const FUNCTION: &str = ".bonfire-function";
+/// The second word of a command that runs a function.
+const SCRIPT: &str = ".bonfire-function/_preload.py";
+/// A preloader that has had no trial for this long is ended, to free its memory.
+pub const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// Dropping it ends the process and deletes its files. No trial may run then.
+pub struct Preloader {
+    /// Describes all that imports may depend on.
+    key: String,
+    folder: PathBuf,
+    /// The id of the process and the connection to it, from the first trial on.
+    process: Option<(u32, UnixStream)>,
+}
+
+fn is_running(pid: u32) -> bool {
+    let pid = Pid::from_raw(i32::try_from(pid).unwrap_or_default());
+    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::WNOHANG;
+    waitid(Id::Pid(pid), flags) == Ok(WaitStatus::StillAlive)
+}
+
+impl Preloader {
+    /// Keeps the `current` preloader if it suits the program. Otherwise ends it, and provides a new one if the program is a function.
+    pub fn select(
+        current: &mut Option<Preloader>,
+        trial: &Trial<'_>,
+        program: &Program,
+        local: &LocalProgram,
+    ) {
+        if program.image.is_some() || program.command.get(1).is_none_or(|word| word != SCRIPT) {
+            *current = None;
+            return;
+        }
+        let member = trial.begin.member.as_ref();
+        let member = member.map(|member| (member.id, member.members, member.local_rank));
+        let key = format!(
+            "{:?}",
+            (program, local.threads, &local.gpu_variables, member)
+        );
+        let suits = |preloader: &Preloader| {
+            let process = preloader.process.as_ref();
+            preloader.key == key && process.is_some_and(|(pid, _)| is_running(*pid))
+        };
+        if !current.as_ref().is_some_and(suits) {
+            *current = Some(Preloader {
+                key,
+                folder: preloader_folder(&trial.begin.spool, std::process::id()),
+                process: None,
+            });
+        }
+    }
+
+    /// Copies the program's files, without the function, into a trial's working directory. `fill` puts all files into a folder, and is
+    /// only called for the first trial.
+    pub fn copy_files(
+        &self,
+        work: &Path,
+        fill: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let files = self.folder.join("files");
+        if self.process.is_none() {
+            remove(&self.folder)?;
+            fs::create_dir_all(&files)?;
+            fill(&files)?;
+            fs::rename(files.join(FUNCTION), self.folder.join(FUNCTION))?;
+        }
+        copy(&files, work)
+    }
+
+    /// Starts the process of a trial, and returns its id. If the preloader ends instead, that is the process of the trial.
+    ///
+    /// - `command`: what would start the trial without a preloader.
+    /// - `cores`: those on which the trial may run; empty for all.
+    ///
+    /// # Errors
+    /// The command cannot be started, or the attempt must end.
+    pub fn start_trial(
+        &mut self,
+        trial: &Trial<'_>,
+        command: Command,
+        variables: &Variables,
+        cores: &[usize],
+        output: &PipeWriter,
+    ) -> io::Result<u32> {
+        let request = json!({
+            "folder": command.get_current_dir().map(Path::to_string_lossy),
+            "variables": variables.0,
+            "cores": cores,
+            "output": format!("/proc/{}/fd/{}", std::process::id(), output.as_raw_fd()),
+        });
+        // Until it answers, it belongs to this attempt, and may have its output open.
+        tree::spare(None);
+        let (pid, socket) = match self.process.take() {
+            Some(process) => process,
+            None => self.spawn(command, output)?,
+        };
+        // If the preloader has ended, there is no answer either.
+        let _ = (&socket).write_all(format!("{request}\n").as_bytes());
+        let Some(forked) = read_answer(trial, pid, &socket)? else {
+            return Ok(pid);
+        };
+        tree::spare(Some(pid));
+        self.process = Some((pid, socket));
+        Ok(forked)
+    }
+
+    fn spawn(&self, mut command: Command, output: &PipeWriter) -> io::Result<(u32, UnixStream)> {
+        let (socket, other_end) = UnixStream::pair()?;
+        socket.set_read_timeout(Some(READ_INTERVAL))?;
+        command
+            .arg("--preload")
+            .current_dir(&self.folder)
+            .env(METRICS, metrics_file(&self.folder))
+            .process_group(0)
+            .stdin(OwnedFd::from(other_end))
+            .stdout(output.try_clone()?)
+            .stderr(output.try_clone()?);
+        Ok((command.spawn()?.id(), socket))
+    }
+}
+
+/// The id of the new process; `None` if the preloader has ended.
+fn read_answer(trial: &Trial<'_>, preloader: u32, socket: &UnixStream) -> io::Result<Option<u32>> {
+    let mut reader = BufReader::new(socket);
+    let mut line = Vec::new();
+    loop {
+        match reader.read_until(b'\n', &mut line) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock && is_running(preloader) => {
+                if trial.requested_end().is_some() {
+                    return Err(ErrorKind::Interrupted.into());
+                }
+            }
+            _ => return Ok(String::from_utf8_lossy(&line).trim().parse().ok()),
+        }
+    }
+}
+
+impl Drop for Preloader {
+    fn drop(&mut self) {
+        tree::kill_all();
+        // The next start of the worker deletes what is left.
+        let _ = remove(&self.folder);
+    }
+}

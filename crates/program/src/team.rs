@@ -1,0 +1,364 @@
+//! What the members of a program do together while it runs and when it ends. They have connections of their own for this, so that the
+//! upload of a checkpoint holds up nothing.
+//!
+//! The first member regularly tells the others the states of all, and they answer with their own. With that, it can ask for their files.
+
+pub(super) mod link;
+pub(super) mod machines;
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bonfire_runtime::executor::inbox::Inbox;
+use bonfire_runtime::executor::trial::Trial;
+use serde::{Deserialize, Serialize};
+
+use self::link::{Link, decode, encode};
+
+/// Maximum time between two exchanges of the states.
+const EXCHANGE_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// An order that the leader gives to all members reaches them within this time.
+const ORDER_DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// The state of a member's program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum State {
+    Running,
+    /// It must end, but may still finish a checkpoint.
+    Ending,
+    Signalled,
+    Ended,
+    /// It has ended after a signal, or was killed because it had to end.
+    Interrupted,
+    Failed,
+}
+
+/// Answers the questions of the first member.
+pub type Service = Box<dyn FnMut(&[u8]) -> io::Result<Vec<u8>> + Send>;
+/// A question, and where the answers go.
+type Question = (Vec<u8>, Sender<Vec<Vec<u8>>>);
+
+/// Tells a link when to stop waiting.
+#[derive(Clone, Default)]
+pub struct Phase {
+    has_started: Arc<AtomicBool>,
+    is_over: Arc<AtomicBool>,
+}
+
+/// Dropping it closes the connections.
+pub struct Team {
+    handle: Handle,
+    phase: Phase,
+}
+
+/// For other threads.
+#[derive(Clone)]
+pub struct Handle {
+    rank: usize,
+    board: Arc<Mutex<Board>>,
+    questions: Sender<Question>,
+}
+
+struct Board {
+    /// By rank.
+    states: Vec<State>,
+    /// Whether a member has left. The states are not renewed after that.
+    is_broken: bool,
+    /// When this member was told to end.
+    told: Option<Instant>,
+}
+
+impl State {
+    /// `is_told`: whether the program had to end. The first member may miss the short time between a signal and the end.
+    fn after_end(self, is_success: bool, is_told: bool) -> State {
+        if self == State::Signalled || (is_told && !is_success) {
+            State::Interrupted
+        } else if is_success {
+            State::Ended
+        } else {
+            State::Failed
+        }
+    }
+
+    fn has_ended(self) -> bool {
+        matches!(self, State::Ended | State::Interrupted | State::Failed)
+    }
+}
+
+impl Board {
+    /// Whether the others would know by now if they were told to end, too.
+    fn is_late(&self) -> bool {
+        self.told
+            .is_some_and(|told| told.elapsed() >= ORDER_DELAY_MAX)
+    }
+}
+
+impl Phase {
+    /// The function that cancels the calls of a link. While it waits for the others to unpack their files, the attempt makes progress.
+    pub fn canceller(&self, trial: &Trial<'_>) -> Box<dyn Fn() -> bool + Send> {
+        let phase = self.clone();
+        let inbox = trial.inbox.clone();
+        let progress = trial.outbox.progress_reporter();
+        Box::new(move || {
+            if phase.has_started.load(Ordering::Relaxed) {
+                return phase.is_over.load(Ordering::Relaxed)
+                    || inbox.requested_end() == Some(false);
+            }
+            progress();
+            inbox.requested_end().is_some()
+        })
+    }
+}
+
+impl Team {
+    /// Must be called before the program starts. `phase`: that of the link.
+    ///
+    /// # Errors
+    /// No thread can be started.
+    pub fn start(
+        trial: &Trial<'_>,
+        link: Link,
+        phase: Phase,
+        service: Option<Service>,
+    ) -> io::Result<Team> {
+        phase.has_started.store(true, Ordering::Relaxed);
+        let (questions, received) = channel();
+        let handle = Handle {
+            rank: link.rank(),
+            board: Arc::new(Mutex::new(Board {
+                states: vec![State::Running; link.size()],
+                is_broken: false,
+                told: None,
+            })),
+            questions,
+        };
+        let mut talk = Talk {
+            link,
+            handle: handle.clone(),
+            inbox: trial.inbox.clone(),
+            phase: phase.clone(),
+        };
+        let thread = std::thread::Builder::new().name("team".to_owned());
+        thread.spawn(move || {
+            // This is how each attempt ends. If it is too early, the member that has left reports why.
+            let _ = match talk.handle.rank {
+                0 => talk.lead(&received),
+                _ => talk.follow(service),
+            };
+            talk.handle.lock().is_broken = true;
+        })?;
+        Ok(Team { handle, phase })
+    }
+
+    pub fn handle(&self) -> Handle {
+        self.handle.clone()
+    }
+
+    /// Must be called before the program gets a signal, since the others may fail without it.
+    pub fn announce_signal(&self) {
+        let own = &mut self.handle.lock().states[self.handle.rank];
+        if !own.has_ended() {
+            *own = State::Signalled;
+        }
+    }
+
+    /// Whether this member holds its signal back, because the first one does that for a checkpoint to which all contribute.
+    pub fn follows_first(&self) -> bool {
+        let board = self.handle.lock();
+        let is_open = match board.states[0] {
+            State::Running => !board.is_late(),
+            state => state == State::Ending,
+        };
+        self.handle.rank > 0 && is_open && !board.is_broken
+    }
+
+    /// Must be called when the processes of this member have ended.
+    ///
+    /// - `is_told`: whether the program was told to end, or has reached a rung.
+    pub fn end_program(&self, is_success: bool, is_told: bool) {
+        let rank = self.handle.rank;
+        if is_told {
+            self.handle.note_order();
+        }
+        let mut board = self.handle.lock();
+        board.states[rank] = board.states[rank].after_end(is_success, is_told);
+    }
+
+    /// Whether this is the first member, and waits for the programs of the others. They may still write their parts of a checkpoint.
+    pub fn awaits_programs(&self) -> bool {
+        self.handle.rank == 0 && self.is_waiting()
+    }
+
+    /// The other members stay until the first one has fetched their files, and until nobody works in their folders any more.
+    ///
+    /// Returns whether another member is ending or gone. That may be why the program of this one has failed.
+    pub fn leave(self, trial: &Trial<'_>) -> bool {
+        let rank = self.handle.rank;
+        let progress = trial.outbox.progress_reporter();
+        while rank > 0 && self.is_waiting() {
+            progress();
+            std::thread::sleep(CHECK_INTERVAL);
+        }
+        let board = self.handle.lock();
+        let mut others = board.states.iter().enumerate().filter(|(i, _)| *i != rank);
+        board.is_broken || others.any(|(_, state)| !matches!(state, State::Running | State::Failed))
+    }
+
+    fn is_waiting(&self) -> bool {
+        let board = self.handle.lock();
+        !board.is_broken && must_wait(&board.states, self.handle.rank, board.is_late())
+    }
+}
+
+impl Drop for Team {
+    fn drop(&mut self) {
+        self.phase.is_over.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Whether a member whose program has ended waits for the others. `is_late`: it was told to end a while ago.
+fn must_wait(states: &[State], rank: usize, is_late: bool) -> bool {
+    // After a failure, and if only this member was told to end, the leader stops the others when it learns of this end.
+    if states[rank] == State::Failed || (is_late && states.contains(&State::Running)) {
+        return false;
+    }
+    // The others wait until the first one closes the connections.
+    rank > 0 || !states.iter().all(|state| state.has_ended())
+}
+
+impl Handle {
+    /// On the first member: the answers of all others. `None` if one of them has left.
+    pub fn ask(&self, question: Vec<u8>) -> Option<Vec<Vec<u8>>> {
+        let (sender, answers) = channel();
+        self.questions.send((question, sender)).ok()?;
+        answers.recv().ok()
+    }
+
+    /// Whether another member has failed, or has left while its program ran.
+    pub fn misses_member(&self) -> bool {
+        let board = self.lock();
+        let is_missed = |state: &State| match state {
+            State::Running | State::Ending | State::Signalled => board.is_broken,
+            State::Ended | State::Interrupted => false,
+            State::Failed => true,
+        };
+        board.states.iter().skip(1).any(is_missed)
+    }
+
+    /// Whether the program of this member has ended by itself, without an error.
+    pub fn has_ended_well(&self) -> bool {
+        self.lock().states[self.rank] == State::Ended
+    }
+
+    /// Whether a signal may have interrupted the program of another member.
+    pub fn has_signal(&self) -> bool {
+        let is_signalled = |state: &State| matches!(state, State::Signalled | State::Interrupted);
+        self.lock().states[1..].iter().any(is_signalled)
+    }
+
+    fn note_order(&self) {
+        let mut board = self.lock();
+        board.told.get_or_insert_with(Instant::now);
+        if board.states[self.rank] == State::Running {
+            board.states[self.rank] = State::Ending;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Board> {
+        self.board.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The thread that has the link. Each message has states, and then a question or an answer, which may be empty.
+struct Talk {
+    link: Link,
+    handle: Handle,
+    inbox: Inbox,
+    phase: Phase,
+}
+
+impl Talk {
+    fn lead(&mut self, questions: &Receiver<Question>) -> io::Result<()> {
+        while self.goes_on() {
+            let (question, asker) = questions.recv_timeout(EXCHANGE_INTERVAL).ok().unzip();
+            let states = encode(&self.handle.lock().states)?;
+            let message = [states, question.unwrap_or_default()].concat();
+            let mut answers = Vec::new();
+            for (rank, message) in (1..).zip(self.link.ask(&message)?) {
+                let (state, answer) = decode::<State>(&message)?;
+                self.handle.lock().states[rank] = state;
+                answers.push(answer.to_vec());
+            }
+            // Fails only if the asking thread has ended.
+            let _ = asker.map(|asker| asker.send(answers));
+        }
+        Ok(())
+    }
+
+    fn follow(&mut self, mut service: Option<Service>) -> io::Result<()> {
+        while self.goes_on() {
+            let handle = &self.handle;
+            self.link.answer(|message| {
+                let (states, question) = decode::<Vec<State>>(message)?;
+                let mut board = handle.lock();
+                let own = board.states[handle.rank];
+                for (known, state) in board.states.iter_mut().zip(states) {
+                    *known = state;
+                }
+                board.states[handle.rank] = own;
+                drop(board);
+                let service = service.as_mut().filter(|_| !question.is_empty());
+                let answer = service.map(|service| service(question)).transpose()?;
+                Ok([encode(&own)?, answer.unwrap_or_default()].concat())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Also notes an order to end.
+    fn goes_on(&self) -> bool {
+        let end = self.inbox.requested_end();
+        if end.is_some() {
+            self.handle.note_order();
+        }
+        end != Some(false) && !self.phase.is_over.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::State::{Ended, Ending, Failed, Interrupted, Running, Signalled};
+    use super::*;
+
+    #[test]
+    fn a_signal_still_shows_after_the_end() {
+        assert_eq!(Signalled.after_end(true, true), Interrupted);
+        assert_eq!(Ending.after_end(false, true), Interrupted);
+        assert_eq!(Ending.after_end(true, true), Ended);
+        assert_eq!(Running.after_end(false, false), Failed);
+    }
+
+    #[test]
+    fn members_wait_only_for_programs_that_will_end() {
+        for (states, rank, is_late, expected) in [
+            ([Ended, Running], 0, false, true),
+            ([Ended, Running], 0, true, false),
+            ([Ended, Ending], 0, true, true),
+            ([Ended, Failed], 0, false, false),
+            ([Failed, Running], 0, false, false),
+            ([Ended, Ended], 0, false, false),
+            ([Ended, Ended], 1, true, true),
+            ([Running, Ended], 1, false, true),
+            ([Running, Ended], 1, true, false),
+            ([Ending, Ended], 1, true, true),
+            ([Running, Failed], 1, false, false),
+        ] {
+            let found = must_wait(&states, rank, is_late);
+            assert_eq!(found, expected, "{states:?} {rank} {is_late}");
+        }
+    }
+}

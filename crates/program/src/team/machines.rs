@@ -1,0 +1,100 @@
+//! Finds the members of an attempt that are on one machine. They may belong to different workers, as with `bonfire run --workers 2`.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::link::Link;
+
+/// A file in the folder of an attempt. Whoever reads the right text in it has the same disk.
+const MARK: &str = "mark";
+
+/// The folders of a member.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Folders {
+    pub spool: PathBuf,
+    pub trial: PathBuf,
+}
+
+/// The members on this machine.
+pub struct Machine {
+    /// The folders of the first of them, unless that is this member. It unpacks the files for all.
+    pub host: Option<Folders>,
+    pub members: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Greeting {
+    folders: Folders,
+    /// The running kernel and the user. Other machines may see the same files on a shared disk, but late.
+    system: (String, u32),
+    mark: String,
+}
+
+impl Machine {
+    pub fn alone() -> Machine {
+        Machine {
+            host: None,
+            members: 1,
+        }
+    }
+
+    /// All members must call this.
+    pub fn find(link: &mut Link, folders: Folders) -> io::Result<Machine> {
+        let own = greeting(folders)?;
+        let all = link.exchange(&own)?;
+        let is_here = |other: &Greeting| {
+            other.system == own.system && read(&other.folders.spool.join(MARK)) == other.mark
+        };
+        let rank = link.rank();
+        let choices = link.exchange(&all.iter().position(is_here).unwrap_or(rank))?;
+        let hosts = decide_hosts(&choices);
+        let host = hosts[rank];
+        Ok(Machine {
+            host: (host != rank).then(|| all[host].folders.clone()),
+            members: hosts.iter().filter(|other| **other == host).count(),
+        })
+    }
+}
+
+fn greeting(folders: Folders) -> io::Result<Greeting> {
+    let path = folders.spool.join(MARK);
+    let mark = bonfire_runtime::machine::random()?;
+    fs::write(&path, mark.to_string())?;
+    let boot = read(Path::new("/proc/sys/kernel/random/boot_id"));
+    Ok(Greeting {
+        folders,
+        system: (boot, fs::metadata(path)?.uid()),
+        mark: mark.to_string(),
+    })
+}
+
+fn read(path: &Path) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+/// `choices`: for each member, the first one whose files it sees. In containers, that one may see yet another; it is no host then.
+fn decide_hosts(choices: &[usize]) -> Vec<usize> {
+    let host = |(rank, choice): (usize, &usize)| {
+        if choices.get(*choice) == Some(choice) {
+            *choice
+        } else {
+            rank
+        }
+    };
+    choices.iter().enumerate().map(host).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guest_is_no_host() {
+        assert_eq!(decide_hosts(&[0, 0, 2, 2]), [0, 0, 2, 2]);
+        assert_eq!(decide_hosts(&[0, 0, 1, 9]), [0, 0, 2, 3]);
+    }
+}

@@ -1,0 +1,21 @@
+//! Repeats a write that has failed because the disk is full.
+
+use std::io;
+
+/// Repeats an operation while the disk is full and `on_full_disk` returns true.
+pub fn retry_if_full(
+    on_full_disk: &mut dyn FnMut(&io::Error) -> bool,
+    mut operation: impl FnMut() -> io::Result<()>,
+) -> io::Result<()> {
+    loop {
+        match operation() {
+            Err(error) if is_full(&error) && on_full_disk(&error) => {}
+            result => return result,
+        }
+    }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
+}
