@@ -1,6 +1,7 @@
 //! Measures how fast trials are started, with one worker with two slots and trials that train nothing.
 
 use anyhow::ensure;
+use bonfire_domain::view::TrialStatus;
 
 use crate::baseline::Script;
 use crate::figure::Settings;
@@ -42,7 +43,8 @@ fn run_trials(bed: &TestBed) -> anyhow::Result<f64> {
             .get("model.x")
             .and_then(serde_json::Value::as_f64);
         let expected = x.map(|x| (x - 0.3) * (x - 0.3) + 1.0);
-        let is_right = trial.state == "completed" && trial.attempts == 1 && trial.value == expected;
+        let is_right =
+            trial.state == TrialStatus::Completed && trial.attempts == 1 && trial.value == expected;
         ensure!(is_right, "{trial:?} should be completed with {expected:?}");
     }
     Ok(f64::from(TRIALS) / seconds)

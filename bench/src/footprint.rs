@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use bonfire_domain::view::SweepRow;
+use bonfire_domain::view::{SweepRow, SweepStatus};
 
 use crate::figure::Settings;
 use crate::row::Row;
@@ -50,7 +50,7 @@ pub fn restart(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         seconds.push(bed.restart(&arguments)?);
     }
     let found: SweepRow = bed.get(&format!("/v1/sweeps/{name}/summary"))?;
-    ensure!(found.state == "completed", "{found:?}");
+    ensure!(found.state == SweepStatus::Completed, "{found:?}");
     let name = "B2 restart of a coordinator with 100,000 finished trials";
     Ok(vec![Row::median(name, "s", &seconds)])
 }

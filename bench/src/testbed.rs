@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, bail, ensure};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::spec::{check, render_problems};
-use bonfire_domain::view::{SweepDocument, SweepRow};
+use bonfire_domain::view::{SweepDocument, SweepRow, SweepStatus};
 use bonfire_proto::Token;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::{ControlSweep, Submit};
@@ -161,9 +161,9 @@ impl TestBed {
         let path = format!("/v1/sweeps/{name}/summary");
         loop {
             let row: SweepRow = self.get(&path)?;
-            match row.state.as_str() {
-                "running" => std::thread::sleep(Duration::from_millis(2)),
-                "completed" => return Ok((name, began.elapsed().as_secs_f64())),
+            match row.state {
+                SweepStatus::Running => std::thread::sleep(Duration::from_millis(2)),
+                SweepStatus::Completed => return Ok((name, began.elapsed().as_secs_f64())),
                 state => bail!("sweep {name} is {state}: {:?}", row.reason),
             }
         }

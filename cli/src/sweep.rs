@@ -30,7 +30,7 @@ use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::origin::GitRevision;
 use bonfire_domain::select::DEPLOYMENT;
-use bonfire_domain::view::{SweepDocument, SweepRow, TrialRow};
+use bonfire_domain::view::{SweepDocument, SweepRow, SweepStatus, TrialRow, TrialStatus};
 use serde_json::json;
 
 use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepCommand, Top};
@@ -100,7 +100,7 @@ pub async fn idle_gpus(link: &Link, sweep: &str) -> Option<String> {
 /// Says that the best value of a completed search is optimistic. `None` if the sweep has `search.confirm`, or cannot have it.
 pub async fn optimism(link: &Link, document: &SweepDocument) -> Option<String> {
     let compared = document.trials.iter().filter(|t| t.value.is_some()).count();
-    if document.state != "completed" || compared < 2 {
+    if document.state != SweepStatus::Completed || compared < 2 {
         return None;
     }
     let spec = documents::spec(&link.fleet, &document.sweep).await.ok()?;
@@ -144,7 +144,7 @@ fn filter_and_sort(rows: &mut Vec<SweepRow>, args: &ListSweeps) {
     match args.sort {
         SortSweeps::Started => {}
         SortSweeps::Name => rows.sort_by(|a, b| a.sweep.cmp(&b.sweep)),
-        SortSweeps::State => rows.sort_by_key(|row| (row.waiting, row.state.clone())),
+        SortSweeps::State => rows.sort_by_key(|row| (row.waiting, row.state.to_string())),
         SortSweeps::Best => rows.sort_by(|a, b| {
             // Only values of the same metric can be compared.
             let key = |row: &SweepRow| (row.objective.title(), row.objective.goal.clone());
@@ -289,7 +289,7 @@ async fn watch(global: &Global, selector: &str) -> Outcome {
     Foreground::with(global, IfMissing::Fail, local, async |front| {
         let row = documents::find_sweep(&front.link.fleet, selector).await?;
         let resume = format!("bonfire sweep resume {}{}", row.sweep, front.link.flags());
-        let ending = if row.external && row.state == "running" && front.is_local() {
+        let ending = if row.external && row.state == SweepStatus::Running && front.is_local() {
             Ending {
                 why: EndReason::Idle,
                 document: documents::sweep(&front.link.fleet, &row.sweep).await?,
@@ -332,7 +332,7 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
             Some(deployment) => format!("bonfire deployment delete {deployment}"),
             None => format!("bonfire sweep cancel {sweep}"),
         };
-        if deletes && matches!(row.state.as_str(), "running" | "paused") {
+        if deletes && row.state.is_open() {
             failure.hint(format!("{command}{}", link.flags()))
         } else {
             failure
@@ -377,7 +377,9 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
         ));
     }
     let trials = document.iter().flat_map(|document| &document.trials);
-    let running = trials.filter(|trial| trial.state == "running").count();
+    let running = trials
+        .filter(|trial| trial.state == TrialStatus::Running)
+        .count();
     if is_local && running > 0 {
         let trials = text::count(running as u64, "trial");
         note(&format!(
@@ -393,7 +395,7 @@ async fn wait_for_end(link: &Link, name: &str) -> Result<(), Error> {
     while let Some(document) = watch.next().await? {
         let row: SweepRow = documents::read(&document.json)?;
         let elsewhere = row.count(TrialState::Running) > 0;
-        if row.state != "running" || elsewhere {
+        if row.state != SweepStatus::Running || elsewhere {
             break;
         }
     }
@@ -404,18 +406,18 @@ async fn wait_for_end(link: &Link, name: &str) -> Result<(), Error> {
 async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
     Foreground::with(global, IfMissing::Fail, local, async |front| {
         let mut row = own::find_sweep(&front.link.fleet, selector).await?;
-        if !matches!(row.state.as_str(), "completed" | "cancelled") {
+        if !matches!(row.state, SweepStatus::Completed | SweepStatus::Cancelled) {
             front.use_pools_of(&row.sweep).await?;
         }
         let runs_elsewhere = front.link.runs_elsewhere(&row.sweep);
-        if !runs_elsewhere && row.state == "failed" {
+        if !runs_elsewhere && row.state == SweepStatus::Failed {
             // The sweep is reopened before any worker starts.
             documents::control(&front.link.fleet, &row.sweep, SweepAction::Resume)
                 .await
                 .map_err(|error| Error::from(error).context(&row.sweep))?;
             row = documents::find_sweep(&front.link.fleet, &row.sweep).await?;
         }
-        let has_ended = matches!(row.state.as_str(), "completed" | "cancelled");
+        let has_ended = matches!(row.state, SweepStatus::Completed | SweepStatus::Cancelled);
         if !has_ended && has_files(&front.link, &row.sweep).await {
             note(&format!(
                 "{} is resumed with its original files; to use changed files, start a new sweep with: bonfire run SPEC",

@@ -17,7 +17,7 @@ use bonfire_client::{Error, text};
 use bonfire_domain::cluster::DROPPED;
 use bonfire_domain::command::TrialAction;
 use bonfire_domain::search::{Assignment, Value};
-use bonfire_domain::view::{SweepRow, TrialDocument, value_from_json};
+use bonfire_domain::view::{SweepRow, SweepStatus, TrialDocument, TrialStatus, value_from_json};
 use bonfire_proto::wire::{Action, ControlTrial, Fork};
 
 use crate::args::{ForkTrial, Global, Metrics, ResumeTrial, TrialCommand};
@@ -159,21 +159,21 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
     if let Some(risk) = risk {
         crate::output::warn_always(risk);
     }
-    match before.row.state.as_str() {
-        "paused" if epochs.is_some() || risk.is_some() => {}
-        "pending" if epochs.is_none() && !placement.is_empty() => {
+    match before.row.state {
+        TrialStatus::Paused if epochs.is_some() || risk.is_some() => {}
+        TrialStatus::Pending if epochs.is_none() && !placement.is_empty() => {
             placement::change(&front.link, &sweep.sweep, &placement).await?;
             start_workers(front, &sweep).await?;
             return follow_to_end(front, before, "continues").await;
         }
-        "pending" | "running" | "paused" => {
+        TrialStatus::Pending | TrialStatus::Running | TrialStatus::Paused => {
             let failure = Error::failed(format!(
                 "{} is {} and continues with its sweep",
                 before.row.trial, before.row.state
             ));
             return Err(failure.hint(format!("bonfire sweep resume {}{flags}", sweep.sweep)));
         }
-        "completed" if epochs.is_none() && !before.row.checkpoints_dropped => {
+        TrialStatus::Completed if epochs.is_none() && !before.row.checkpoints_dropped => {
             let failure = Error::failed(format!(
                 "{} is completed, after {} {}s",
                 before.row.trial,
@@ -281,7 +281,7 @@ fn sweep_of(document: &TrialDocument) -> &str {
 /// used from now on.
 async fn find_sweep(front: &mut Foreground, document: &TrialDocument) -> Result<SweepRow, Error> {
     let row = documents::find_sweep(&front.link.fleet, sweep_of(document)).await?;
-    if row.state == "paused" {
+    if row.state == SweepStatus::Paused {
         let flags = front.link.flags();
         let failure = Error::failed(format!(
             "the sweep {} is paused and starts no trials",
@@ -317,8 +317,8 @@ async fn follow_to_end(front: &mut Foreground, document: TrialDocument, done: &s
         .await?;
     let document = documents::trial(&front.link.fleet, &document.row.trial).await?;
     print_result(&document, || show::describe(&document, None))?;
-    match document.row.state.as_str() {
-        "completed" | "pruned" => Ok(Exit::Done),
+    match document.row.state {
+        TrialStatus::Completed | TrialStatus::Pruned => Ok(Exit::Done),
         _ => Ok(Exit::Failed),
     }
 }

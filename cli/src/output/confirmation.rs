@@ -1,7 +1,7 @@
 //! The results of `search.confirm`, as text.
 
 use bonfire_client::text;
-use bonfire_domain::view::{CandidateDocument, ConfirmationDocument, SweepDocument};
+use bonfire_domain::view::{CandidateDocument, ConfirmationDocument, SweepDocument, TrialStatus};
 
 use super::table;
 
@@ -33,7 +33,7 @@ pub fn describe(document: &SweepDocument) -> Option<String> {
         Some((winner, repeat)) if confirmation.complete => {
             let mut trials = document.trials.iter();
             let why = match trials.find(|t| t.trial == *winner) {
-                Some(t) if t.state == "completed" && !t.not_kept.is_empty() => {
+                Some(t) if t.state == TrialStatus::Completed && !t.not_kept.is_empty() => {
                     "did not keep all its files"
                 }
                 _ => "was stopped early",

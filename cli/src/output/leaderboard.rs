@@ -5,7 +5,7 @@ use bonfire_domain::classes::with_class;
 use bonfire_domain::fault::EARLIER_LINES;
 use bonfire_domain::metric::TEST_PREFIX;
 use bonfire_domain::search::Goal;
-use bonfire_domain::view::SweepDocument;
+use bonfire_domain::view::{SweepDocument, TrialStatus};
 
 use super::{confirmation, table};
 
@@ -31,7 +31,9 @@ pub fn leaderboard(document: &SweepDocument, best_max: usize) -> String {
             &table::metrics(document),
         ));
     }
-    let is_pruned = ranked.first().is_some_and(|best| best.state == "pruned");
+    let is_pruned = ranked
+        .first()
+        .is_some_and(|best| best.state == TrialStatus::Pruned);
     let has_weights = document.best.iter().all(|best| best.no_weights.is_none());
     if is_pruned && has_weights && document.confirmation.is_none() {
         out.push_str(PRUNED_WINNER);
@@ -42,7 +44,10 @@ pub fn leaderboard(document: &SweepDocument, best_max: usize) -> String {
     if let Some(test) = test_metrics(document) {
         out.push_str(&format!("\non the test rows: {test}\n"));
     }
-    let failed = document.trials.iter().filter(|t| t.state == "failed");
+    let failed = document
+        .trials
+        .iter()
+        .filter(|t| t.state == TrialStatus::Failed);
     let failed: Vec<_> = failed
         .filter_map(|t| Some((&t.trial, t.reason.as_ref()?)))
         .collect();
@@ -203,7 +208,7 @@ mod tests {
     #[test]
     fn a_pruned_winner_is_explained() {
         let mut document = document("minimize", &[Some(0.1), Some(0.2)]);
-        document.trials[1].state = "pruned".to_owned();
+        document.trials[1].state = TrialStatus::Pruned;
         assert!(!leaderboard(&document, 10).contains(PRUNED_WINNER));
         document.trials[1].value = Some(0.0);
         assert!(leaderboard(&document, 10).contains(PRUNED_WINNER));
@@ -213,7 +218,7 @@ mod tests {
     fn errors_keep_the_advice_at_their_end() {
         let mut document = document("minimize", &[None]);
         let reason = "out of memory (use a smaller batch or model, or give the worker fewer slots or more memory; a built-in model keeps its batch with more train.virtual_shards)";
-        document.trials[0].state = "failed".to_owned();
+        document.trials[0].state = TrialStatus::Failed;
         document.trials[0].reason = Some(reason.to_owned());
         let found = leaderboard(&document, 10);
         assert!(found.ends_with(reason), "{found}");

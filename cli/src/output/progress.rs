@@ -148,7 +148,7 @@ fn bars(progress: &SweepProgress) -> (MultiProgress, ProgressBar, ProgressBar) {
 fn message(progress: &SweepProgress) -> Kind<'_> {
     Kind::Progress {
         sweep: &progress.sweep,
-        state: &progress.state,
+        state: progress.state.name(),
         reason: progress.reason.as_deref(),
         loading: &progress.loading,
         counts: &progress.counts,

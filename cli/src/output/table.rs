@@ -5,7 +5,8 @@ mod best;
 use bonfire_client::text;
 use bonfire_domain::placement::{GpuSupport, PLATFORM, PROGRAMS, PYTHON, is_gpu_label};
 use bonfire_domain::view::{
-    CheckpointDocument, DatasetDocument, SweepDocument, SweepRow, TrialRow, WorkerDocument,
+    CheckpointDocument, DatasetDocument, SweepDocument, SweepRow, SweepStatus, TrialRow,
+    WorkerDocument,
 };
 pub use comfy_table::CellAlignment::{Left, Right};
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
@@ -139,8 +140,8 @@ fn with_owners<T>(rows: &[T], owner: fn(&T) -> Option<&str>, columns: &[Column<'
 }
 
 /// The state of a sweep for people. In documents, one that waits is `running`.
-pub fn sweep_state(state: &str, is_waiting: bool) -> &str {
-    if is_waiting { "waiting" } else { state }
+pub fn sweep_state(state: &SweepStatus, is_waiting: bool) -> &str {
+    if is_waiting { "waiting" } else { state.name() }
 }
 
 /// A table of sweeps.
@@ -244,7 +245,7 @@ fn state(row: &TrialRow) -> String {
     match (row.feasible, row.pareto) {
         (Some(false), _) => format!("{}, infeasible", row.state),
         (_, Some(true)) => format!("{}, front", row.state),
-        _ => row.state.clone(),
+        _ => row.state.to_string(),
     }
 }
 

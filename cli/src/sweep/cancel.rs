@@ -19,8 +19,7 @@ pub async fn of_user(global: &Global, user: &str, save: bool) -> Outcome {
         let failure = Error::not_found(format!("no sweep belongs to {user}"));
         return Err(failure.hint_command("see bonfire sweep list"));
     }
-    let is_open = |state: &str| matches!(state, "running" | "paused");
-    rows.retain(|row| is_open(&row.state));
+    rows.retain(|row| row.state.is_open());
     // Those that wait come first. Else they would start on the GPUs of the others.
     rows.sort_by_key(|row| !row.waiting);
     let mut names = Vec::new();
@@ -28,7 +27,11 @@ pub async fn of_user(global: &Global, user: &str, save: bool) -> Outcome {
         match documents::control(&link.fleet, &row.sweep, SweepAction::Cancel { save }).await {
             Ok(name) => names.push(name),
             // It has ended by itself in the meantime.
-            Err(_) if !is_open(&documents::find_sweep(&link.fleet, &row.sweep).await?.state) => {}
+            Err(_)
+                if !documents::find_sweep(&link.fleet, &row.sweep)
+                    .await?
+                    .state
+                    .is_open() => {}
             Err(error) => return Err(Error::from(error).context(&row.sweep)),
         }
     }

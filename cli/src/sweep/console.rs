@@ -5,6 +5,7 @@ use std::time::Duration;
 use bonfire_client::{Error, ErrorKind, documents};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::spec::Spec;
+use bonfire_domain::view::{SweepStatus, TrialStatus};
 use bonfire_runtime::protocol::attach::Open;
 
 use super::foreground::Foreground;
@@ -61,11 +62,8 @@ async fn talk(link: &mut Link, sweep: &str, console: &mut Console) -> Outcome {
             document => document?,
         };
         let row = document.trials.first();
-        match (
-            row.map_or("", |row| row.state.as_str()),
-            document.state.as_str(),
-        ) {
-            ("running", _) if code.is_none() => {
+        match (row.map(|row| &row.state), &document.state) {
+            (Some(TrialStatus::Running), _) if code.is_none() => {
                 match console::open(&link.fleet, &trial, &request).await {
                     Ok(Some(stream)) => {
                         code = console.talk(stream).await?;
@@ -83,8 +81,9 @@ async fn talk(link: &mut Link, sweep: &str, console: &mut Console) -> Outcome {
                 }
             }
             // The files of the job are being stored.
-            ("running", _) | ("completed" | "failed", "running") => {}
-            (_, "running") if code.is_none() => {
+            (Some(TrialStatus::Running), _)
+            | (Some(TrialStatus::Completed | TrialStatus::Failed), SweepStatus::Running) => {}
+            (_, SweepStatus::Running) if code.is_none() => {
                 if !has_said_why
                     && let Ok(why) = documents::why(&link.fleet, &trial).await
                     && !why.reasons.is_empty()
@@ -96,9 +95,11 @@ async fn talk(link: &mut Link, sweep: &str, console: &mut Console) -> Outcome {
                     has_said_why = true;
                 }
             }
-            (_, "completed") => return Ok(Exit::Done),
+            (_, SweepStatus::Completed) => return Ok(Exit::Done),
             (_, state) => {
-                let reason = row.and_then(|row| row.reason.as_deref()).unwrap_or(state);
+                let reason = row
+                    .and_then(|row| row.reason.as_deref())
+                    .unwrap_or(state.name());
                 return document.exit_code().map(Exit::Program).ok_or_else(|| {
                     Error::failed(bonfire_client::text::visible(reason)).context(sweep)
                 });

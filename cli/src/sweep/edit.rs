@@ -2,6 +2,7 @@
 
 use bonfire_client::sweep::own;
 use bonfire_client::{Error, documents, text};
+use bonfire_domain::view::SweepStatus;
 use bonfire_proto::bodies::{EditBody, Edited};
 use bonfire_proto::wire::{Action, Change, Changed};
 use serde_json::json;
@@ -23,8 +24,8 @@ pub async fn run(global: &Global, args: &EditSweep) -> Outcome {
     let answer = answer.map_err(|failure| failure.context(name))?;
     show_warnings(&answer.warnings);
     let outcome = print_result(&answer, || describe(name, &answer.changes));
-    if before.state != "running"
-        && documents::find_sweep(&link.fleet, name).await?.state == "running"
+    if before.state != SweepStatus::Running
+        && documents::find_sweep(&link.fleet, name).await?.state == SweepStatus::Running
     {
         note(&match link.owner() {
             Owner::Fleet => format!("{name} continues"),

@@ -129,7 +129,7 @@ fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)
     let mut columns = vec![
         column("trial", &|t| Cell::Text(t.trial.clone())),
         column("number", &|t| Cell::Int(t.number.into())),
-        column("state", &|t| Cell::Text(t.state.clone())),
+        column("state", &|t| Cell::Text(t.state.to_string())),
         column("attempts", &|t| Cell::Int(t.attempts.into())),
         column("value", &|t| t.value.map_or(Cell::Null, Cell::Real)),
         column("epochs", &|t| {

@@ -12,7 +12,7 @@ use bonfire_client::{Error, ErrorKind, RECONNECTING, documents};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::reason::awaits_owner;
-use bonfire_domain::view::{SweepDocument, SweepRow};
+use bonfire_domain::view::{SweepDocument, SweepRow, SweepStatus};
 use bonfire_proto::client::{ClientError, Watch};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, timeout};
@@ -79,7 +79,7 @@ impl Ending {
     /// 0 for a sweep that is completed, continues in the background or waits for workers, otherwise 1.
     pub fn exit(&self) -> Exit {
         match self.why {
-            EndReason::Ended if self.document.state == "completed" => Exit::Done,
+            EndReason::Ended if self.document.state == SweepStatus::Completed => Exit::Done,
             EndReason::Detached | EndReason::Idle => Exit::Done,
             EndReason::Ended | EndReason::Paused => Exit::Failed,
         }
@@ -217,7 +217,7 @@ impl Foreground {
             && let Some(mut workers) = self.link.reserve_workers()
         {
             for row in documents::sweeps(fleet).await? {
-                let would_run = row.state == "running" && !row.external;
+                let would_run = row.state == SweepStatus::Running && !row.external;
                 let is_kept = Some(row.sweep.as_str()) == keep;
                 if would_run && !is_kept && !self.link.is_sweep_locked(&row.sweep) {
                     documents::control(fleet, &row.sweep, SweepAction::SetAside).await?;
@@ -335,10 +335,10 @@ impl Foreground {
                         return Ok(None);
                     };
                     display.show(&progress);
-                    match (progress.state.as_str(), progress.count(TrialState::Running)) {
-                        ("running", 0) if awaits_owner(progress.reason.as_deref()) => return Ok(Some(EndReason::Paused)),
-                        ("running", _) | ("paused", 1..) => {}
-                        ("paused", 0) => return Ok(Some(EndReason::Paused)),
+                    match (&progress.state, progress.count(TrialState::Running)) {
+                        (SweepStatus::Running, 0) if awaits_owner(progress.reason.as_deref()) => return Ok(Some(EndReason::Paused)),
+                        (SweepStatus::Running, _) | (SweepStatus::Paused, 1..) => {}
+                        (SweepStatus::Paused, 0) => return Ok(Some(EndReason::Paused)),
                         _ => return Ok(Some(EndReason::Ended)),
                     }
                 }
@@ -357,7 +357,7 @@ impl Foreground {
     ) -> Result<bool, Error> {
         let progress = following.followed.get(&self.link.fleet).await?;
         display.show(&progress);
-        if progress.state == "running" {
+        if progress.state == SweepStatus::Running {
             // The command that had the workers may have ended.
             if following.interrupt == Interrupt::Pause {
                 self.start_workers(Some(following.followed.sweep)).await?;
@@ -400,7 +400,9 @@ impl Foreground {
         let mut is_noted = false;
         while let Ok(rows) = documents::sweeps(&link.fleet).await
             && let Some(row) = rows.iter().find(|row| {
-                row.personal && row.state == "running" && link.is_sweep_locked(&row.sweep)
+                row.personal
+                    && row.state == SweepStatus::Running
+                    && link.is_sweep_locked(&row.sweep)
             })
         {
             if !std::mem::replace(&mut is_noted, true) {

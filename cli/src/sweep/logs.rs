@@ -5,7 +5,7 @@ use std::time::Duration;
 use bonfire_client::documents;
 use bonfire_client::logs::{LogEntry, LogReader};
 use bonfire_client::{Error, ErrorKind, RECONNECTING, text};
-use bonfire_domain::view::SweepRow;
+use bonfire_domain::view::{SweepRow, SweepStatus, TrialStatus};
 use bonfire_proto::client::Fleet;
 use tokio::sync::mpsc;
 
@@ -149,9 +149,9 @@ impl Tail {
             if has_ended {
                 return Ok(None);
             }
-            has_ended = match state.as_str() {
-                "running" => false,
-                "pending" | "paused" => !self.may_continue().await?,
+            has_ended = match state {
+                TrialStatus::Running => false,
+                TrialStatus::Pending | TrialStatus::Paused => !self.may_continue().await?,
                 _ => true,
             };
             tokio::time::sleep(POLL_PAUSE).await;
@@ -166,6 +166,6 @@ impl Tail {
     async fn may_continue(&self) -> Result<bool, Error> {
         let path = documents::summary_path(self.sweep());
         let row: SweepRow = documents::get(&self.fleet, &path).await?;
-        Ok(row.state == "running")
+        Ok(row.state == SweepStatus::Running)
     }
 }

@@ -14,6 +14,7 @@ use bonfire_client::{Error, documents, text};
 use bonfire_domain::command::TrialAction;
 use bonfire_domain::search::SchedulerKind;
 use bonfire_domain::spec::{Spec, parameter_names};
+use bonfire_domain::view::{SweepStatus, TrialStatus};
 use bonfire_proto::wire::ControlTrial;
 use serde_json::json;
 
@@ -277,9 +278,14 @@ impl Stage<'_> {
             tokio::time::sleep(LOOK_INTERVAL).await;
             let sweep = documents::sweep(fleet, &self.sweep).await?;
             let trial = documents::trial(fleet, &name).await.ok();
-            let has_ended = trial.as_ref().map_or(sweep.state != "running", |trial| {
-                ["completed", "failed"].contains(&trial.row.state.as_str())
-            });
+            let has_ended = trial
+                .as_ref()
+                .map_or(sweep.state != SweepStatus::Running, |trial| {
+                    matches!(
+                        trial.row.state,
+                        TrialStatus::Completed | TrialStatus::Failed
+                    )
+                });
             if let Some((trial, attempt)) = trial
                 .as_ref()
                 .and_then(|trial| Some((trial, trial.attempt_history.get(earlier)?)))
@@ -328,7 +334,7 @@ impl Stage<'_> {
             if has_ended {
                 start.end = Some(
                     trial
-                        .filter(|trial| trial.row.state == "failed")
+                        .filter(|trial| trial.row.state == TrialStatus::Failed)
                         .and_then(|trial| trial.row.reason)
                         .map_or(Ok(()), Err),
                 );

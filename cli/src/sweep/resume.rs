@@ -116,7 +116,7 @@ async fn change(
 }
 
 fn is_open(row: &SweepRow) -> bool {
-    matches!(row.state.as_str(), "running" | "paused")
+    row.state.is_open()
 }
 
 /// The newest sweep with exactly this spec.

@@ -8,6 +8,7 @@ use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::spec::{Program, Spec};
+use bonfire_domain::view::SweepStatus;
 use ignore::WalkBuilder;
 
 use crate::args::{Global, RetrySweep, SpecArgs};
@@ -45,7 +46,7 @@ pub async fn retry(global: &Global, args: &RetrySweep) -> Outcome {
         );
         let row = documents::find_sweep(&front.link.fleet, &name).await?;
         if row.external || front.link.runs_elsewhere(&name) {
-            if row.state == "paused" {
+            if row.state == SweepStatus::Paused {
                 documents::control(&front.link.fleet, &name, SweepAction::Resume).await?;
             }
             let document = documents::sweep(&front.link.fleet, &name).await?;

@@ -4,7 +4,9 @@ use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::{baseline, submit};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::command::SweepAction;
-use bonfire_domain::view::{SuggestionsDocument, SweepDocument, SweepRow};
+use bonfire_domain::view::{
+    SuggestionsDocument, SweepDocument, SweepRow, SweepStatus, TrialStatus,
+};
 use bonfire_serving::model::checkpoint_data::ending_of;
 
 use crate::args::{Global, LocalArgs, Run, Submit};
@@ -182,7 +184,7 @@ async fn create(front: &mut Foreground, file: &SpecFile) -> Result<String, Error
 /// # Errors
 /// The fleet's refusal.
 pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<Ending, Error> {
-    if !matches!(row.state.as_str(), "running" | "paused") {
+    if !row.state.is_open() {
         let document = documents::sweep(&front.link.fleet, &row.sweep).await?;
         let why = EndReason::Ended;
         return Ok(Ending { why, document });
@@ -233,12 +235,12 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     let document = &ending.document;
     let name = &ending.document.sweep;
     let flags = front.link.flags();
-    let is_paused = document.state == "paused" || ending.why == EndReason::Paused;
+    let is_paused = document.state == SweepStatus::Paused || ending.why == EndReason::Paused;
     // Resuming the sweep would leave such a trial paused.
     let in_place = document
         .trials
         .iter()
-        .find(|trial| document.state == "running" && trial.risk_of_restart().is_some());
+        .find(|trial| document.state == SweepStatus::Running && trial.risk_of_restart().is_some());
     let resume_trial = in_place.map(|trial| format!("bonfire trial resume {}{flags}", trial.trial));
     let resume = resume_trial
         .as_deref()
@@ -290,7 +292,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         print(&format!("\n{hint}"));
     }
     let mut commands = Vec::new();
-    if document.state == "failed" && has_remaining_trials(front, document).await {
+    if document.state == SweepStatus::Failed && has_remaining_trials(front, document).await {
         let again = format!("bonfire sweep resume {name}{flags}");
         let what = if has_files(&front.link, name).await {
             "run the remaining trials with the same files"
@@ -299,7 +301,10 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         };
         commands.push((what, again));
     }
-    if document.trials.iter().any(|trial| trial.state == "failed")
+    if document
+        .trials
+        .iter()
+        .any(|trial| trial.state == TrialStatus::Failed)
         && !front.is_job
         && has_files(&front.link, name).await
     {
@@ -382,7 +387,7 @@ async fn has_remaining_trials(front: &Foreground, document: &SweepDocument) -> b
         return false;
     }
     let mut trials = document.trials.iter();
-    let was_running = trials.any(|t| t.state == "cancelled" && t.reason.is_none());
+    let was_running = trials.any(|t| t.state == TrialStatus::Cancelled && t.reason.is_none());
     let is_below_limit = |row: SweepRow| row.limit.is_none_or(|limit| row.trials < limit);
     // A grid search may have tried all points.
     let has_points = |next: SuggestionsDocument| !next.suggestions.is_empty();

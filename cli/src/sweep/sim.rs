@@ -2,6 +2,7 @@
 
 use bonfire_client::{Error, text};
 use bonfire_data::read_table;
+use bonfire_domain::view::SweepStatus;
 use bonfire_sim::{Columns, FleetSetting, SimDocument, TableFleet, TableProblem};
 
 use crate::args::{Sim, Trace};
@@ -21,8 +22,8 @@ const EVENTS_PER_UPDATE: u32 = 256;
 pub fn sim(args: &Sim) -> Outcome {
     let document = simulate(args)?;
     print_result(&document, || describe(&document))?;
-    match document.sweep.state.as_str() {
-        "completed" => Ok(Exit::Done),
+    match document.sweep.state {
+        SweepStatus::Completed => Ok(Exit::Done),
         _ => Ok(Exit::Failed),
     }
 }
@@ -121,10 +122,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::path::Path;
 
+    use bonfire_client::ErrorKind;
     use bonfire_data::{Cell, Table, TableFormat, write_table};
     use clap::Parser;
-
-    use bonfire_client::ErrorKind;
 
     use super::*;
     use crate::args::{Cli, Command};

@@ -1,14 +1,14 @@
 //! Explains that the best trial was stopped before its last epoch.
 
-use bonfire_domain::view::SweepDocument;
+use bonfire_domain::view::{SweepDocument, TrialStatus};
 
 /// Names the command that trains the best trial to its last epoch; `None` if this trial was not stopped early, or may still continue.
 pub fn hint(document: &SweepDocument, flags: &str) -> Option<String> {
     let best = document.best.as_ref()?;
     let trial = document.trials.iter().find(|t| t.trial == best.trial)?;
     let end = document.rungs.last()?.at;
-    let may_continue = matches!(document.state.as_str(), "running" | "paused");
-    if may_continue || trial.state != "pruned" || trial.epochs >= end {
+    let may_continue = document.state.is_open();
+    if may_continue || trial.state != TrialStatus::Pruned || trial.epochs >= end {
         return None;
     }
     let (_, unit) = trial.length();

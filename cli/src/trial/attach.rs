@@ -79,7 +79,7 @@ pub async fn forward(global: &Global, args: &Forward) -> Outcome {
                 });
             }
             _ = check.tick() => match documents::trial(&link.fleet, &trial).await {
-                Ok(found) if !["running", "pending", "paused"].contains(&found.row.state.as_str()) => {
+                Ok(found) if !found.row.state.is_open() => {
                     note(&format!("{trial} is {}", found.row.state));
                     return Ok(Exit::Done);
                 }

@@ -3,7 +3,7 @@
 use bonfire_client::sweep::own;
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::metric::measures_time;
-use bonfire_domain::view::Provenance;
+use bonfire_domain::view::{Provenance, SweepStatus};
 use bonfire_proto::bodies::Submitted;
 use http::Method;
 
@@ -47,7 +47,10 @@ pub async fn repeat(global: &Global, args: &RepeatTrial) -> Outcome {
             &format!("bonfire sweep resume {sweep}{flags}"),
         )
         .await;
-        if ["completed", "failed"].contains(&ending.document.state.as_str()) {
+        if matches!(
+            ending.document.state,
+            SweepStatus::Completed | SweepStatus::Failed
+        ) {
             compare(&first, &provenance::read(&front.link, &trial).await?, flags);
         }
         Ok(exit)

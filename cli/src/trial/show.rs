@@ -59,7 +59,7 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
     let row = &document.row;
     let mut facts = vec![
         ("trial", row.trial.clone()),
-        ("state", row.state.clone()),
+        ("state", row.state.to_string()),
         ("value", text::optional(row.value)),
         match row.steps {
             Some(steps) => ("steps", steps.to_string()),

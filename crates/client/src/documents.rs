@@ -336,7 +336,7 @@ fn without_best(sweep: &SweepDocument) -> String {
     } else {
         "has a value"
     };
-    let may_change = matches!(sweep.state.as_str(), "running" | "paused");
+    let may_change = sweep.state.is_open();
     let yet = if may_change { " yet" } else { "" };
     format!("no trial of {} {lacks}{yet}", sweep.sweep)
 }

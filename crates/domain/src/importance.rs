@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bonfire_search::{Assignment, IMPORTANCE_TRIALS_MIN, ImportanceError, Importances, Scheduler};
 
 use crate::spec::Spec;
-use crate::view::{TrialRow, value_from_json};
+use crate::view::{TrialRow, TrialStatus, value_from_json};
 
 /// The importance of parameters, and the values from which it was computed.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,7 +35,9 @@ pub fn importance(spec: &Spec, trials: &[TrialRow]) -> Result<ImportanceResult, 
     let rung = (0..rungs.len()).rev().find(has_enough);
     let value = |trial: &TrialRow| match rung {
         Some(rung) => trial.at_rungs.get(rung).copied(),
-        None => trial.value.filter(|_| trial.state == "completed"),
+        None => trial
+            .value
+            .filter(|_| trial.state == TrialStatus::Completed),
     };
     let results = searched();
     let results = results.filter_map(|trial| Some((assignment(&trial.parameters), value(trial)?)));
@@ -94,7 +96,11 @@ mod tests {
             TrialRow {
                 trial: format!("t/{number}"),
                 number,
-                state: if is_pruned { "pruned" } else { "completed" }.to_owned(),
+                state: if is_pruned {
+                    TrialStatus::Pruned
+                } else {
+                    TrialStatus::Completed
+                },
                 attempts: 1,
                 value: (number != 3).then_some(value),
                 epochs: 1,
@@ -143,7 +149,7 @@ mod tests {
             let reached = 1 + usize::from(row.number % 2 == 0) + usize::from(row.number % 4 == 0);
             // The values at the other rungs do not depend on any parameter.
             row.at_rungs = vec![f64::from(row.number % 3), lr.log10(), 1.0][..reached].to_vec();
-            row.state = "pruned".to_owned();
+            row.state = TrialStatus::Pruned;
         }
         let found = importance(&spec, &rows).unwrap();
         assert_eq!((found.at, found.trials), (Some(3), 20));

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::fault::{AttemptEnd, Failure};
 use crate::spec::SearchLimit;
-use crate::view::{SweepDocument, TrialRow};
+use crate::view::{SweepDocument, TrialRow, TrialStatus};
 
 /// The beginning of the description of an edit in the history of a sweep.
 const EDIT: &str = "changed ";
@@ -112,7 +112,9 @@ impl SweepDocument {
 
     /// The exit code with which the program of that trial has failed.
     pub fn exit_code(&self) -> Option<u8> {
-        let trial = self.only_trial().filter(|trial| trial.state == "failed")?;
+        let trial = self
+            .only_trial()
+            .filter(|trial| trial.state == TrialStatus::Failed)?;
         let start = format!("{}: exit code ", Failure::Command);
         let (_, rest) = trial.reason.as_ref()?.split_once(&start)?;
         rest.split(|c: char| !c.is_ascii_digit())

@@ -18,6 +18,7 @@ mod reported;
 mod row;
 mod sample;
 mod space;
+mod status;
 mod suggestions;
 mod text;
 mod warnings;
@@ -60,6 +61,7 @@ pub use row::{TrialRow, trial_row};
 use row::{finite, trial_rows};
 pub use sample::keep_sample;
 pub use space::SpaceDocument;
+pub use status::{SweepStatus, TrialStatus};
 pub use suggestions::{
     NeighbourDocument, SUGGESTIONS_MAX, SuggestionDocument, SuggestionsDocument, suggestions,
 };
@@ -86,7 +88,7 @@ pub struct BestDocument {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SweepDocument {
     pub sweep: String,
-    pub state: String,
+    pub state: SweepStatus,
     /// The name of the token that has submitted it, unless that was the fleet's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
@@ -171,7 +173,7 @@ pub struct RungDocument {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SweepRow {
     pub sweep: String,
-    pub state: String,
+    pub state: SweepStatus,
     /// The name of the token that has submitted it, unless that was the fleet's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
@@ -346,7 +348,7 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
         owner: sweep.owner().map(str::to_owned),
         waiting: sweep.is_waiting(),
         sweep: sweep.name.clone(),
-        state: sweep.state.name().to_owned(),
+        state: SweepStatus::from(&sweep.state),
         reason: sweep.reason.clone(),
         loading: Vec::new(), // only the leader knows
         objective: objective(sweep, &sweep.spec.objective),
@@ -401,7 +403,7 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
         owner: sweep.owner().map(str::to_owned),
         waiting: sweep.is_waiting(),
         sweep: sweep.name.clone(),
-        state: sweep.state.name().to_owned(),
+        state: SweepStatus::from(&sweep.state),
         reason: sweep.reason.clone(),
         loading: Vec::new(), // only the leader knows
         objective: objective(sweep, &sweep.spec.objective),

@@ -49,7 +49,7 @@ const SEARCH: &str = "search:
 /// State and number of attempts of each trial.
 fn end_states(document: &SimDocument) -> Vec<(&str, u32)> {
     let trials = document.sweep.trials.iter();
-    trials.map(|t| (t.state.as_str(), t.attempts)).collect()
+    trials.map(|t| (t.state.name(), t.attempts)).collect()
 }
 
 /// Trials of two epochs, with a checkpoint at each `every`.

@@ -106,12 +106,14 @@ fn states(search: &str, curve: Option<&str>) -> BTreeMap<(String, u64), u32> {
     let spec = spec("minimize", search);
     let document = simulate(&spec, &names("loss", curve), setting);
     assert_eq!(document, simulate(&spec, &names("loss", curve), setting));
-    assert_eq!(document.sweep.state, "completed");
+    assert_eq!(document.sweep.state.name(), "completed");
     assert_eq!(document.sweep.trials.len(), 60);
     assert!(document.workers_lost > 0);
     let mut states = BTreeMap::new();
     for trial in document.sweep.trials {
-        *states.entry((trial.state, trial.epochs)).or_insert(0) += 1;
+        *states
+            .entry((trial.state.to_string(), trial.epochs))
+            .or_insert(0) += 1;
     }
     states
 }
@@ -193,12 +195,12 @@ fn a_trial_has_the_value_and_the_time_of_its_row() {
     let document = simulate(&spec("minimize", PLAIN), &names("loss", None), fleet(1));
     let mut seconds = 0.0;
     let mut best = f64::INFINITY;
-    assert_eq!(document.sweep.state, "completed");
+    assert_eq!(document.sweep.state.name(), "completed");
     assert_eq!(document.sweep.trials.len(), 60);
     for (trial, best_then) in document.sweep.trials.iter().zip(&document.best_over_trials) {
         let (x, y) = coordinates(&trial.parameters);
         assert_eq!(trial.value, Some(metric(x, y)), "{trial:?}");
-        assert_eq!((trial.state.as_str(), trial.attempts), ("completed", 1));
+        assert_eq!((trial.state.name(), trial.attempts), ("completed", 1));
         seconds += cost_s(x, y);
         best = best.min(metric(x, y));
         assert_eq!(*best_then, Some(best));
@@ -282,7 +284,11 @@ fn each_unit_is_trained_only_once() {
             .map(|r| u32::from(trial.epochs >= *r))
             .sum();
         assert_eq!(trial.attempts, rungs, "{trial:?}");
-        assert_eq!(trial.state == "completed", trial.epochs == 9, "{trial:?}");
+        assert_eq!(
+            trial.state.name() == "completed",
+            trial.epochs == 9,
+            "{trial:?}"
+        );
         if trial.epochs == 9 && metric(x, y) < 60.0 {
             assert_eq!(trial.value, Some(metric(x, y)));
         }
@@ -310,7 +316,11 @@ fn schedulers_use_the_values_of_recorded_curves() {
     }
     // An external trial is as long as its curve, unless rungs say otherwise.
     let document = simulate(&spec("minimize", MEDIAN), &names, fleet(4));
-    let stopped = document.sweep.trials.iter().filter(|t| t.state == "pruned");
+    let stopped = document
+        .sweep
+        .trials
+        .iter()
+        .filter(|t| t.state.name() == "pruned");
     assert!(stopped.count() > 10);
     let longest = document.sweep.trials.iter().map(|t| t.epochs).max();
     assert_eq!(longest, Some(9));
@@ -322,7 +332,11 @@ fn a_stopped_trial_takes_only_the_time_that_it_trained() {
     let mut seconds = 0.0;
     for trial in &document.sweep.trials {
         let (x, y) = coordinates(&trial.parameters);
-        assert_eq!(trial.state == "completed", trial.epochs == 100, "{trial:?}");
+        assert_eq!(
+            trial.state.name() == "completed",
+            trial.epochs == 100,
+            "{trial:?}"
+        );
         seconds += cost_s(x, y) * trial.epochs as f64 / 100.0;
     }
     let busy = document.utilisation * document.virtual_seconds;
@@ -341,13 +355,13 @@ fn failing_workers_lose_no_trial() {
         };
         let found = simulate(&spec, &names, failing);
         assert!(found.workers_lost > 3, "{}", found.workers_lost);
-        assert_eq!(found.sweep.state, "completed");
+        assert_eq!(found.sweep.state.name(), "completed");
         assert_eq!(found.best_over_trials.len(), 60);
         assert!(found.virtual_seconds > without_failures.virtual_seconds);
         let retried = found.sweep.trials.iter().filter(|t| t.attempts > 1);
         assert!(retried.count() > 0);
         for trial in &found.sweep.trials {
-            let is_done = ["completed", "pruned"].contains(&trial.state.as_str());
+            let is_done = ["completed", "pruned"].contains(&trial.state.name());
             assert!(is_done, "{trial:?}");
             let (x, y) = coordinates(&trial.parameters);
             if search == PLAIN {
@@ -365,7 +379,7 @@ fn a_failed_worker_returns() {
         ..fleet(1)
     };
     let document = simulate(&spec("minimize", PLAIN), &names("loss", None), setting);
-    assert_eq!(document.sweep.state, "completed");
+    assert_eq!(document.sweep.state.name(), "completed");
     assert!(document.workers_lost > 0);
     let away = f64::from(document.workers_lost) * RETURN_MS as f64 / 1e3;
     let idle = document.virtual_seconds * (1.0 - document.utilisation);
@@ -425,12 +439,12 @@ fn diverging_trials_fail_and_are_not_retried() {
         &names("diverging", None),
         fleet(8),
     );
-    assert_eq!(document.sweep.state, "completed");
+    assert_eq!(document.sweep.state.name(), "completed");
     let failed: Vec<_> = document
         .sweep
         .trials
         .iter()
-        .filter(|t| t.state == "failed")
+        .filter(|t| t.state.name() == "failed")
         .collect();
     assert_eq!(failed.len(), 2 * SIDE as usize);
     assert!(failed.iter().all(|t| t.attempts == 1 && t.value.is_none()));
@@ -442,7 +456,7 @@ fn diverging_trials_fail_and_are_not_retried() {
     );
     let few = "  sampler: { kind: grid }\n  limit: { failed_trials: 3 }\n";
     let document = simulate(&spec("minimize", few), &names("diverging", None), fleet(8));
-    assert_eq!(document.sweep.state, "failed");
+    assert_eq!(document.sweep.state.name(), "failed");
 }
 
 #[test]
@@ -454,7 +468,7 @@ fn the_time_limit_is_measured_in_virtual_time() {
         .sweep
         .trials
         .iter()
-        .filter(|t| t.state == "completed");
+        .filter(|t| t.state.name() == "completed");
     assert!((28..=40).contains(&finished.count()));
 }
 

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::view::{
-    BestDocument, LoadingDocument, RUNNING_MAX, RungDocument, SweepDocument, SweepRow, TrialRow,
-    WarningDocument,
+    BestDocument, LoadingDocument, RUNNING_MAX, RungDocument, SweepDocument, SweepRow, SweepStatus,
+    TrialRow, TrialStatus, WarningDocument,
 };
 
 use crate::text;
@@ -16,7 +16,7 @@ use crate::text;
 #[derive(Clone, Debug, PartialEq)]
 pub struct SweepProgress {
     pub sweep: String,
-    pub state: String,
+    pub state: SweepStatus,
     /// What the sweep waits for, such as a free slot or an upload.
     pub reason: Option<String>,
     /// Some of the trials that download or prepare something.
@@ -43,9 +43,12 @@ impl SweepProgress {
     pub fn of(document: &SweepDocument, limit: Option<u32>) -> SweepProgress {
         let mut counts = BTreeMap::new();
         for trial in &document.trials {
-            *counts.entry(trial.state.clone()).or_default() += 1;
+            *counts.entry(trial.state.to_string()).or_default() += 1;
         }
-        let running = document.trials.iter().filter(|t| t.state == "running");
+        let running = document
+            .trials
+            .iter()
+            .filter(|t| t.state == TrialStatus::Running);
         SweepProgress {
             sweep: document.sweep.clone(),
             state: document.state.clone(),
@@ -183,7 +186,9 @@ impl SweepProgress {
         parts.extend(
             self.reason
                 .iter()
-                .filter(|_| self.state == "running" || self.count(TrialState::Running) > 0)
+                .filter(|_| {
+                    self.state == SweepStatus::Running || self.count(TrialState::Running) > 0
+                })
                 .cloned(),
         );
         if let Some(best) = &self.best {
@@ -214,7 +219,7 @@ mod tests {
         };
         SweepProgress {
             sweep: "a-1".into(),
-            state: "running".into(),
+            state: SweepStatus::Running,
             reason: None,
             loading: Vec::new(),
             metric: "valid.loss".into(),

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use bonfire_search::Goal;
 use serde::{Deserialize, Serialize};
 
-use super::{parameters_json, weights};
+use super::{TrialStatus, parameters_json, weights};
 use crate::cluster::{Metrics, Sweep, Trial, TrialMetrics};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrialRow {
     pub trial: String,
     pub number: u32,
-    pub state: String,
+    pub state: TrialStatus,
     pub attempts: u32,
     pub value: Option<f64>,
     pub epochs: u64,
@@ -120,7 +120,7 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
         seed: repeat.map(|repeat| repeat.seed),
         trial: sweep.label_of(trial.number),
         number: trial.number,
-        state: trial.state.name().to_owned(),
+        state: trial.state.into(),
         attempts: trial.attempt.0,
         value: sweep.value_of(trial),
         epochs: epochs(sweep, trial),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::TrialRow;
+use super::{TrialRow, TrialStatus};
 use crate::search::Goal;
 
 /// Maximum number of trials of each kind in a sample.
@@ -16,11 +16,11 @@ pub fn keep_sample(trials: &mut Vec<TrialRow>, goal: Goal) {
     let mut best: Vec<&TrialRow> = trials.iter().collect();
     best.select_nth_unstable_by(KIND_MAX, |a, b| a.compare(b, goal));
     let newest = || trials.iter().rev();
-    let in_state = |state: &'static str| newest().filter(move |trial| trial.state == state);
+    let in_state = |state: TrialStatus| newest().filter(move |trial| trial.state == state);
     let spread = trials.iter().step_by(trials.len().div_ceil(KIND_MAX));
     let kept: BTreeSet<u32> = (best.into_iter().take(KIND_MAX))
-        .chain(in_state("running").take(KIND_MAX))
-        .chain(in_state("failed").take(KIND_MAX))
+        .chain(in_state(TrialStatus::Running).take(KIND_MAX))
+        .chain(in_state(TrialStatus::Failed).take(KIND_MAX))
         .chain(newest().take(KIND_MAX))
         .chain(spread)
         .map(|trial| trial.number)

@@ -57,7 +57,7 @@ fn step(story: &mut Story) -> bool {
 fn finish(story: &mut Story) -> view::SweepDocument {
     while step(story) {}
     let document = view::sweep(&story.cluster, SweepId(0), story.time().wall).unwrap();
-    assert_eq!(document.state, "completed", "{}", story.text);
+    assert_eq!(document.state.name(), "completed", "{}", story.text);
     document
 }
 

@@ -57,7 +57,11 @@ fn retry(story: &mut Story, files: &str) {
 
 /// Ends the running trials until the sweep has ended. Those for which `fails` is true fail.
 fn run_out(story: &mut Story, fails: impl Fn(u32) -> bool) {
-    while let Some(trial) = document(story).trials.iter().find(|t| t.state == "running") {
+    while let Some(trial) = document(story)
+        .trials
+        .iter()
+        .find(|t| t.state.name() == "running")
+    {
         let number = trial.number;
         if fails(number) {
             story.end(1, number, failed(Failure::Command, "bug"));
@@ -73,7 +77,7 @@ fn check_attempts(story: &Story, state: &str, expected: &[u32]) {
     let document = document(story);
     let attempts: Vec<u32> = document.trials.iter().map(|t| t.attempts).collect();
     assert_eq!(
-        (document.state.as_str(), &attempts[..]),
+        (document.state.name(), &attempts[..]),
         (state, expected),
         "{}",
         story.text
@@ -128,10 +132,7 @@ fn a_sweep_continues_if_an_older_trial_may_still_report_the_objective_or_has_don
     story.end(1, 0, AttemptEnd::Reached);
     story.end(1, 4, without_objective());
     let document = document(&story);
-    assert_eq!(
-        (document.state.as_str(), document.reason),
-        ("running", None)
-    );
+    assert_eq!((document.state.name(), document.reason), ("running", None));
 }
 
 #[test]
@@ -294,7 +295,7 @@ fn a_program_is_not_complete_if_rank_0_exits_with_0_because_another_worker_leave
 /// How the running trials would count if they started now.
 fn first_epochs(story: &Story) -> Vec<FirstEpoch> {
     let running = document(story).trials.into_iter();
-    let running = running.filter(|trial| trial.state == "running");
+    let running = running.filter(|trial| trial.state.name() == "running");
     let sweep = story.cluster.sweep(SweepId(0)).unwrap();
     let first = |row: view::TrialRow| sweep.first_epoch(&sweep.trial(row.number).unwrap());
     running.map(first).collect()

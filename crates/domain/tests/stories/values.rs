@@ -43,7 +43,7 @@ fn check_best(story: &Story, state: &str, expected: Option<(&str, f64)>) {
         .as_ref()
         .map(|best| (&*best.trial, best.value));
     assert_eq!(
-        (&*document.state, best),
+        (document.state.name(), best),
         (state, expected),
         "{}",
         story.text

@@ -1,5 +1,7 @@
 //! Estimates the remaining time of a sweep.
 
+use bonfire_domain::view::SweepStatus;
+
 use super::SweepProgress;
 
 impl SweepProgress {
@@ -11,7 +13,7 @@ impl SweepProgress {
             (None, Some(limit)) if self.limit.is_none() => limit,
             (trials, _) => trials?,
         };
-        (self.state == "running" && left > 0.0).then_some(left)
+        (self.state == SweepStatus::Running && left > 0.0).then_some(left)
     }
 
     /// Estimates the remaining time from the number of epochs, if it is planned, otherwise from the number of trials. Assumes that the last
@@ -27,7 +29,7 @@ impl SweepProgress {
         };
         // While the last trial trains, the other slots are idle.
         let left = left.max(longest * f64::from(self.slots));
-        let is_running = self.state == "running" && done > 0.0 && left > 0.0;
+        let is_running = self.state == SweepStatus::Running && done > 0.0 && left > 0.0;
         is_running.then(|| self.seconds * left / done)
     }
 
