@@ -10,7 +10,7 @@ use std::path::Path;
 
 use bonfire_client::dataset::feature::{is_view, update_readers};
 use bonfire_client::dataset::import::{Import, show_progress};
-use bonfire_client::dataset::lineage::{self, Job};
+use bonfire_client::dataset::lineage::{self, LineageOperation};
 use bonfire_client::dataset::name::{NAME_MAX, dataset_name};
 use bonfire_client::dataset::{
     any_manifest_of, files, newest_of_any_kind, newest_version, not_from_files, stored_source,
@@ -126,7 +126,7 @@ pub async fn add_remote(
     let link = signals
         .run_unless_stopped(Link::open(global, IfMissing::Create))
         .await?;
-    let job = Job::begin(&name);
+    let job = LineageOperation::begin(&name);
     let ingested = ingest(&link, &name, source, all).await;
     let result = ingested.as_ref().map(|ingested| &ingested.after);
     let tables = ingested

@@ -24,7 +24,7 @@ use serde::Serialize;
 use crate::args::OutputForm;
 use bonfire_client::{Error, cannot_write};
 use errors::{Exit, Outcome};
-use message::{Kind, Passwords, send, tell};
+use message::{MessageKind, Passwords, send, tell};
 pub use reporter::REPORTER;
 
 /// The form of the output, and whether notes are left out. Global, because stdout and stderr are.
@@ -112,7 +112,7 @@ pub fn notices(notices: &[String]) {
     const SHOWN: usize = 20;
     let shown = if is_json_lines() { usize::MAX } else { SHOWN };
     for notice in notices.iter().take(shown) {
-        tell(&Kind::Notice, notice);
+        tell(&MessageKind::Notice, notice);
     }
     if notices.len() > shown {
         note(&format!(
@@ -124,18 +124,18 @@ pub fn notices(notices: &[String]) {
 
 /// Prints what the command does, unless `--quiet` is given.
 pub fn note(text: &str) {
-    tell(&Kind::Note, text);
+    tell(&MessageKind::Note, text);
 }
 
 /// Like [`note`], for advice on what to type next.
 pub fn hint(text: &str) {
-    tell(&Kind::Hint, text);
+    tell(&MessageKind::Hint, text);
 }
 
 /// Like [`note`], for a probable mistake. People see `warning: ` before the text.
 pub fn warn(text: &str) {
     let problems = Vec::new();
-    tell(&Kind::Warning { problems }, text);
+    tell(&MessageKind::Warning { problems }, text);
 }
 
 /// Like [`warn`], also with `--quiet`.
@@ -146,7 +146,7 @@ pub fn warn_always(text: &str) {
 /// Like [`warn_always`], for a text that describes these problems of a spec.
 pub fn warn_at(problems: &[Problem], text: &str) {
     let problems = problems.iter().map(Into::into).collect();
-    send(&Kind::Warning { problems }, text, Passwords::Hide);
+    send(&MessageKind::Warning { problems }, text, Passwords::Hide);
 }
 
 /// Prints an error with its details and its hint. Programs get these in fields of their own.
@@ -161,10 +161,10 @@ pub fn error(failure: &Error) {
 
 /// Like [`note`], also with `--quiet`. Messages may quote what the user wrote, so all of these functions hide passwords.
 pub fn say(text: &str) {
-    send(&Kind::Note, text, Passwords::Hide);
+    send(&MessageKind::Note, text, Passwords::Hide);
 }
 
 /// Like [`say`], but hides nothing. For a text that the user must judge, whose author could make any part look like a password.
 pub fn say_whole(text: &str) {
-    send(&Kind::Note, text, Passwords::Show);
+    send(&MessageKind::Note, text, Passwords::Show);
 }

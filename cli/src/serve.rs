@@ -5,7 +5,7 @@ use std::time::Duration;
 use bonfire_client::Error;
 use bonfire_client::api::Api;
 use bonfire_serving::model::{Threshold, TrainedModel, registered};
-use bonfire_serving::server::{self, BatchLimits, Ending, Listening, Registry, Settings};
+use bonfire_serving::server::{self, BatchLimits, Ending, Listening, Registry, ServerSettings};
 
 use crate::args::{Global, Serve};
 use crate::connect::signals::Signals;
@@ -21,7 +21,7 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
     let (trained, fleet) = find_model(global, &args.model, args.threshold).await?;
     notices(trained.threshold_note().as_slice());
     let description = describe(&trained);
-    let settings = Settings {
+    let settings = ServerSettings {
         model: args.model.clone(),
         name: args.name.clone(),
         listen: args.listen,

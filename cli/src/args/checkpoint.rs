@@ -17,10 +17,10 @@ pub enum CheckpointCommand {
     },
     /// Show a checkpoint and its contents
     #[command(after_help = "Example:\n  bonfire checkpoint show digits-k2f/17@1200")]
-    Show(Named),
+    Show(NamedCheckpoint),
     /// Check that a checkpoint is complete and undamaged
     #[command(after_help = "Example:\n  bonfire checkpoint verify digits-k2f/17@1200")]
-    Verify(Named),
+    Verify(NamedCheckpoint),
     /// Export a checkpoint, or a registered model as NAME, NAME@VERSION or NAME@ALIAS
     #[command(
         after_help = "Examples:\n  bonfire checkpoint export last model.safetensors --best\n  bonfire checkpoint export digits-k2f/17 model.safetensors\n  bonfire checkpoint export digits@production model.onnx --format onnx"
@@ -45,7 +45,7 @@ pub enum CheckpointCommand {
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct Named {
+pub struct NamedCheckpoint {
     /// SWEEP/NUMBER@STEP, or SWEEP/NUMBER for the latest checkpoint of that trial; `last` is the newest trial. With --best: a trial or a
     /// sweep; `last` is then the newest sweep
     pub checkpoint: String,
@@ -57,7 +57,7 @@ pub struct Named {
 #[derive(Clone, Debug, Args)]
 pub struct ExportWeights {
     #[command(flatten)]
-    pub of: Named,
+    pub of: NamedCheckpoint,
     /// Output file, such as model.safetensors. The inputs and outputs are described in model.json, which a later export to model.onnx
     /// replaces. For a checkpoint of your own program: a file, or a new folder
     pub file: PathBuf,

@@ -37,10 +37,10 @@ pub enum DatasetCommand {
     List(super::ByUser),
     /// Show a dataset with its columns and statistics
     #[command(after_help = "Example:\n  bonfire dataset show digits -o json")]
-    Show(Named),
+    Show(NamedDataset),
     /// Check that a dataset is complete and undamaged
     #[command(after_help = "Example:\n  bonfire dataset verify digits")]
-    Verify(Named),
+    Verify(NamedDataset),
     /// Delete a dataset, or one of its versions, if nothing uses it
     #[command(
         after_help = "Examples:\n  bonfire dataset delete orders@1f3a\n  bonfire dataset delete orders"
@@ -171,7 +171,7 @@ pub(super) fn parse_type(text: &str) -> Result<(String, String), String> {
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct Named {
+pub struct NamedDataset {
     /// Dataset: its name, a unique prefix, or `last`; add @VERSION for an older version
     pub dataset: String,
 }

@@ -26,10 +26,10 @@ pub enum SweepCommand {
     List(ListSweeps),
     /// Show a sweep and its trials
     #[command(after_help = "Example:\n  bonfire sweep show last -o json")]
-    Show(Named),
+    Show(NamedSweep),
     /// Show the progress of a sweep until it ends; Ctrl-C ends only this command
     #[command(after_help = "Example:\n  bonfire sweep watch digits-k2f")]
-    Watch(Named),
+    Watch(NamedSweep),
     /// Show the best trials
     #[command(
         after_help = "Examples:\n  bonfire sweep top last -n 5\n  bonfire sweep top last --pareto -o json"
@@ -51,7 +51,7 @@ pub enum SweepCommand {
     Edit(EditSweep),
     /// Pause a sweep: tell its running trials to save and end, and start no new ones
     #[command(after_help = "Example:\n  bonfire sweep pause digits-k2f")]
-    Pause(Named),
+    Pause(NamedSweep),
     /// Resume a paused sweep, or a sweep that ended because too many trials failed
     #[command(after_help = "Example:\n  bonfire sweep resume digits-k2f")]
     Resume(ResumeSweep),
@@ -67,7 +67,7 @@ pub enum SweepCommand {
     Cancel(Cancel),
     /// Delete a finished sweep with its trials and checkpoints
     #[command(after_help = "Example:\n  bonfire sweep delete digits-k2f")]
-    Delete(Named),
+    Delete(NamedSweep),
     /// Export all trials with their parameters, values and final metrics to a file
     #[command(
         after_help = "Examples:\n  bonfire sweep export last trials.parquet\n  bonfire sweep export last curves.parquet --curves"
@@ -117,7 +117,7 @@ pub struct PlotSweep {
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct Named {
+pub struct NamedSweep {
     /// Name of the sweep, a unique prefix of it, or `last`
     pub sweep: String,
 }

@@ -10,10 +10,10 @@ use super::{LocalArgs, parse_override};
 pub enum TrialCommand {
     /// List the trials of a sweep
     #[command(after_help = "Example:\n  bonfire trial list last")]
-    List(super::sweep::Named),
+    List(super::sweep::NamedSweep),
     /// Show a trial: its results, what made them, its attempts and its checkpoints
     #[command(after_help = "Example:\n  bonfire trial show digits-k2f/17 -o json")]
-    Show(Named),
+    Show(NamedTrial),
     /// Show what differs between two trials, with a diff of their code
     #[command(after_help = "Example:\n  bonfire trial diff train-k2f/0 last")]
     Diff(DiffTrials),
@@ -45,7 +45,7 @@ pub enum TrialCommand {
     Export(ExportTrial),
     /// Stop a trial. Its state becomes `cancelled`; its results and checkpoints are kept
     #[command(after_help = "Example:\n  bonfire trial stop digits-k2f/17")]
-    Stop(Named),
+    Stop(NamedTrial),
     /// Resume a stopped or failed trial from its last checkpoint, or train a completed trial longer
     #[command(
         after_help = "Examples:\n  bonfire trial resume digits-k2f/17\n  bonfire trial resume digits-k2f/17 --epochs 40"
@@ -77,13 +77,13 @@ pub enum TrialCommand {
     Artifact(ArtifactCommand),
     /// Check that each epoch used every training row exactly once (built-in models only)
     #[command(after_help = "Example:\n  bonfire trial audit digits-k2f/17")]
-    Audit(Named),
+    Audit(NamedTrial),
     /// Explain the state of a trial: what happened and what it is waiting for
     #[command(after_help = "Example:\n  bonfire trial why digits-k2f/17")]
-    Why(Named),
+    Why(NamedTrial),
     /// Show where each Python process of a running trial is, without stopping it
     #[command(after_help = "Example:\n  bonfire trial stacks finetune-k2f/3")]
-    Stacks(Named),
+    Stacks(NamedTrial),
     /// Run a command inside a running trial: in its folder, with its variables and GPUs
     #[command(
         after_help = "Examples:\n  bonfire trial exec last/0 -- nvidia-smi\n  bonfire trial exec -it last/0 -- bash"
@@ -103,7 +103,7 @@ pub enum ArtifactCommand {
     Add(AddFile),
     /// List the files that the trial's program wrote or logged through MLflow's client, and attached files
     #[command(after_help = "Example:\n  bonfire trial artifact list digits-k2f/17 -o json")]
-    List(Named),
+    List(NamedTrial),
     /// Download a file or folder of a trial
     #[command(
         after_help = "Examples:\n  bonfire trial artifact get digits-k2f/17 confusion.png copy.png\n  bonfire trial artifact get best runs/model"
@@ -133,7 +133,7 @@ pub struct GetFile {
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct Named {
+pub struct NamedTrial {
     /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
 }

@@ -18,14 +18,15 @@ use crate::output::errors::Exit;
 const REPEATED_WITHIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum StopSignal {
     Interrupt,
     Terminate,
     Hangup,
 }
 
 /// Passes the first signal on to all [`Signals`].
-static FIRST: LazyLock<watch::Sender<Option<Kind>>> = LazyLock::new(|| watch::Sender::new(None));
+static FIRST: LazyLock<watch::Sender<Option<StopSignal>>> =
+    LazyLock::new(|| watch::Sender::new(None));
 
 /// Passes the first signal on to the libraries.
 static STOP: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
@@ -34,7 +35,7 @@ static STOP: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new)
 static IGNORES_REPEATED_SIGTERM: AtomicBool = AtomicBool::new(false);
 
 /// As long as this exists, the first signal does not end the process. A second one does.
-pub struct Signals(watch::Receiver<Option<Kind>>);
+pub struct Signals(watch::Receiver<Option<StopSignal>>);
 
 impl Signals {
     /// # Errors
@@ -82,12 +83,12 @@ impl Signals {
 
     /// Whether the signal has said that the terminal was closed.
     pub fn is_terminal_closed(&self) -> bool {
-        *self.0.borrow() == Some(Kind::Hangup)
+        *self.0.borrow() == Some(StopSignal::Hangup)
     }
 
     /// Whether the signal was SIGTERM.
     pub fn is_sigterm(&self) -> bool {
-        *self.0.borrow() == Some(Kind::Terminate)
+        *self.0.borrow() == Some(StopSignal::Terminate)
     }
 }
 
@@ -108,9 +109,9 @@ async fn receive(mut interrupt: Signal, mut terminate: Signal, mut hangup: Optio
         }
     };
     let kind = tokio::select! {
-        _ = interrupt.recv() => Kind::Interrupt,
-        _ = terminate.recv() => Kind::Terminate,
-        () = closed => Kind::Hangup,
+        _ = interrupt.recv() => StopSignal::Interrupt,
+        _ = terminate.recv() => StopSignal::Terminate,
+        () = closed => StopSignal::Hangup,
     };
     if FIRST.receiver_count() == 0 {
         stop_now();

@@ -7,7 +7,7 @@ mod judge;
 use std::time::Duration;
 
 use bonfire_client::{Client, Error, ErrorKind};
-use bonfire_domain::retraining::{Job, JobResult, Retraining};
+use bonfire_domain::retraining::{JobResult, Retraining, RetrainingTask};
 use bonfire_proto::bodies::{Deployment, DeploymentDocument};
 use bonfire_serving::model::{TrainedModel, registered};
 use http::Method;
@@ -77,7 +77,7 @@ pub async fn run(name: &str, number: u32) -> Outcome {
 
 async fn work(
     client: &Client,
-    job: Job,
+    job: RetrainingTask,
     deployment: &Deployment,
     retraining: &Retraining,
 ) -> Result<JobResult, Error> {
@@ -92,9 +92,9 @@ async fn work(
         Ok::<_, Error>(best)
     };
     match job {
-        Job::Choose => choose::choose(client, deployment, &served).await,
-        Job::Judge => judge::judge(client, retraining, &served, &best().await?).await,
-        Job::Package => {
+        RetrainingTask::Choose => choose::choose(client, deployment, &served).await,
+        RetrainingTask::Judge => judge::judge(client, retraining, &served, &best().await?).await,
+        RetrainingTask::Package => {
             let mut best = best().await?;
             let mut package = model::store_files(client, &mut best, name).await?;
             package.other_classes = best.classes_unlike(&served);

@@ -14,7 +14,7 @@ use bonfire_serving::model::{ClassRule, TrainedModel, cannot_predict};
 use serde::Serialize;
 
 use super::class_figures::{ClassCounter, ClassFigures};
-use super::jackknife::{Metrics, PredictedRows};
+use super::jackknife::{MetricValues, PredictedRows};
 use super::mistakes::{Mistakes, Predicted};
 use super::overlap::Overlap;
 use super::{check_output, explain, report};
@@ -48,7 +48,7 @@ pub struct Evaluation {
     pub mistakes: Option<Mistakes>,
     /// Only for a comparison of models: see [`PredictedRows::without_each_part`].
     #[serde(skip)]
-    pub without_parts: Vec<Metrics>,
+    pub without_parts: Vec<MetricValues>,
 }
 
 impl Evaluation {

@@ -8,7 +8,7 @@ use bonfire_domain::scoring::Metric;
 
 use super::class_figures::ClassCounter;
 
-pub type Metrics = BTreeMap<&'static str, f64>;
+pub type MetricValues = BTreeMap<&'static str, f64>;
 
 /// Labelled rows with their predictions.
 #[derive(Debug, Default)]
@@ -31,7 +31,10 @@ impl PredictedRows {
     /// The built-in metrics without each of the [`Comparison::PARTS`]. Rows are dealt out to the parts in turn.
     ///
     /// - `counter`: makes an empty one; `None` for a regression.
-    pub fn without_each_part(&self, counter: Option<impl Fn() -> ClassCounter>) -> Vec<Metrics> {
+    pub fn without_each_part(
+        &self,
+        counter: Option<impl Fn() -> ClassCounter>,
+    ) -> Vec<MetricValues> {
         let without = |part: usize| {
             let kept = |(row, weight): (usize, &f32)| {
                 if row % Comparison::PARTS == part {
@@ -51,7 +54,7 @@ impl PredictedRows {
         (0..Comparison::PARTS).map(without).collect()
     }
 
-    fn errors(&self, weights: &[f32]) -> Metrics {
+    fn errors(&self, weights: &[f32]) -> MetricValues {
         let total: f64 = weights.iter().copied().map(f64::from).sum();
         let mean = |of: &dyn Fn(f64, f64) -> f64| {
             let rows = self.labels.iter().zip(&self.predictions).zip(weights);
@@ -61,7 +64,7 @@ impl PredictedRows {
         let centre = mean(&|y, _| y);
         let squared = mean(&|y, p| (y - p).powi(2));
         let variance = mean(&|y, _| (y - centre).powi(2));
-        Metrics::from([
+        MetricValues::from([
             (Metric::Rmse.name(), squared.sqrt()),
             (Metric::Mae.name(), mean(&|y, p| (y - p).abs())),
             (Metric::R2.name(), 1.0 - squared / variance),

@@ -9,7 +9,7 @@ use super::evaluate::Evaluation;
 use super::explain::Explanation;
 use super::mistakes::Mistakes;
 use crate::output::drift::escape;
-use crate::sweep::plot::{Chart, Line};
+use crate::sweep::plot::{Chart, ChartLine};
 
 /// The report as HTML.
 ///
@@ -53,12 +53,12 @@ pub fn page(
                 .to_owned(),
             x: "probability".to_owned(),
             lines: vec![
-                Line {
+                ChartLine {
                     name: "predictions".to_owned(),
                     points: bins.map(|bin| (bin.probability, bin.accuracy)).collect(),
                 },
                 // The ideal: a probability of 0.7 is right in 70 % of the rows.
-                Line {
+                ChartLine {
                     name: String::new(),
                     points: vec![(0.0, 0.0), (1.0, 1.0)],
                 },
@@ -79,11 +79,11 @@ pub fn page(
             title: format!("{label} and predictions, rows in the order of {label}"),
             x: "row".to_owned(),
             lines: vec![
-                Line {
+                ChartLine {
                     name: label.to_owned(),
                     points: points(|pair| pair.0),
                 },
-                Line {
+                ChartLine {
                     name: "prediction".to_owned(),
                     points: points(|pair| pair.1),
                 },

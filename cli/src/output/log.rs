@@ -7,7 +7,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
 use super::is_json_lines;
-use super::message::{Kind, Passwords, send};
+use super::message::{MessageKind, Passwords, send};
 
 /// Logs to stderr, or with `-o jsonl` as messages. `default`: the filter if `BONFIRE_LOG` is not set.
 pub fn start(default: &str) {
@@ -75,6 +75,10 @@ impl Drop for Record {
         let level = &self.level;
         let target = &self.target;
         let text = String::from_utf8_lossy(&self.text);
-        send(&Kind::Log { level, target }, text.trim(), Passwords::Hide);
+        send(
+            &MessageKind::Log { level, target },
+            text.trim(),
+            Passwords::Hide,
+        );
     }
 }

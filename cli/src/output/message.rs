@@ -18,7 +18,7 @@ use super::{is_json_lines, is_quiet, json, write};
 /// What a message is, with the facts that programs need besides its text.
 #[derive(Debug, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub enum Kind<'a> {
+pub enum MessageKind<'a> {
     /// What the command does or has done.
     Note,
     /// An assumption about the data, or a finding in it.
@@ -86,9 +86,9 @@ impl<'a> From<&'a Problem> for SpecProblem<'a> {
     }
 }
 
-impl<'a> From<&'a Error> for Kind<'a> {
-    fn from(failure: &'a Error) -> Kind<'a> {
-        Kind::Error {
+impl<'a> From<&'a Error> for MessageKind<'a> {
+    fn from(failure: &'a Error) -> MessageKind<'a> {
+        MessageKind::Error {
             hint: failure.hint.as_deref(),
             exit_code: Exit::from(failure.kind).code(),
             cause: (failure.conflict == Some(Conflict::LowerLimits)).then_some("lower_limits"),
@@ -106,14 +106,14 @@ pub(super) enum Passwords {
 }
 
 /// Sends a message, unless `--quiet` is given.
-pub fn tell(kind: &Kind<'_>, text: &str) {
+pub fn tell(kind: &MessageKind<'_>, text: &str) {
     if !is_quiet() {
         send(kind, text, Passwords::Hide);
     }
 }
 
 /// Writes a message in the form that `--output` asks for.
-pub(super) fn send(kind: &Kind<'_>, text: &str, passwords: Passwords) {
+pub(super) fn send(kind: &MessageKind<'_>, text: &str, passwords: Passwords) {
     if is_json_lines() {
         write(&[&for_programs(kind, text, passwords), "\n"]);
     } else {
@@ -121,11 +121,11 @@ pub(super) fn send(kind: &Kind<'_>, text: &str, passwords: Passwords) {
     }
 }
 
-fn for_people(kind: &Kind<'_>, text: &str, passwords: Passwords) -> String {
+fn for_people(kind: &MessageKind<'_>, text: &str, passwords: Passwords) -> String {
     let text = match kind {
-        Kind::Notice => format!("note: {text}"),
-        Kind::Warning { .. } => format!("warning: {text}"),
-        Kind::TrialLog { .. } => bonfire_client::text::attempt_end(text),
+        MessageKind::Notice => format!("note: {text}"),
+        MessageKind::Warning { .. } => format!("warning: {text}"),
+        MessageKind::TrialLog { .. } => bonfire_client::text::attempt_end(text),
         _ => text.to_owned(),
     };
     match passwords {
@@ -134,7 +134,7 @@ fn for_people(kind: &Kind<'_>, text: &str, passwords: Passwords) -> String {
     }
 }
 
-fn for_programs(kind: &Kind<'_>, text: &str, passwords: Passwords) -> String {
+fn for_programs(kind: &MessageKind<'_>, text: &str, passwords: Passwords) -> String {
     // Cannot fail, because all keys are strings.
     let mut message = serde_json::to_value(kind).unwrap_or_default();
     message["text"] = text.into();
@@ -163,13 +163,13 @@ mod tests {
         let secret = "postgres://ann:TOP@db/shop password='TOP\"";
         let mut failure = Error::invalid(secret).hint(secret).details(secret.into());
         failure.problems = vec![Problem::at_path("source.url", secret)];
-        let line = for_programs(&Kind::from(&failure), secret, Passwords::Hide);
+        let line = for_programs(&MessageKind::from(&failure), secret, Passwords::Hide);
         let hidden = "postgres://ann:***@db/shop password=***";
         let expected = serde_json::json!({
             "kind": "error", "text": hidden, "hint": hidden, "details": hidden, "exit_code": 2, "cause": null,
             "problems": [{ "key": "source.url", "text": hidden, "line": null, "column": null }],
         });
         assert_eq!(serde_json::from_str::<Value>(&line).ok(), Some(expected));
-        assert!(for_programs(&Kind::Note, secret, Passwords::Show).contains("ann:TOP@db"));
+        assert!(for_programs(&MessageKind::Note, secret, Passwords::Show).contains("ann:TOP@db"));
     }
 }

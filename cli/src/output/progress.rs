@@ -12,7 +12,7 @@ use bonfire_domain::cluster::TrialState;
 use bonfire_domain::view::WarningDocument;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
-use super::message::{Kind, tell};
+use super::message::{MessageKind, tell};
 use super::{is_json_lines, is_quiet, note, warn_always};
 
 pub use transfer::Transfer;
@@ -109,7 +109,7 @@ impl Display {
 
     /// Like [`Display::note`], for a line that a trial has printed.
     pub fn log(&self, trial: &str, line: &str) {
-        self.above_bars(|| tell(&Kind::TrialLog { trial }, line));
+        self.above_bars(|| tell(&MessageKind::TrialLog { trial }, line));
     }
 
     fn above_bars(&self, print: impl FnOnce()) {
@@ -145,8 +145,8 @@ fn bars(progress: &SweepProgress) -> (MultiProgress, ProgressBar, ProgressBar) {
     (all, bar, table)
 }
 
-fn message(progress: &SweepProgress) -> Kind<'_> {
-    Kind::Progress {
+fn message(progress: &SweepProgress) -> MessageKind<'_> {
+    MessageKind::Progress {
         sweep: &progress.sweep,
         state: progress.state.name(),
         reason: progress.reason.as_deref(),

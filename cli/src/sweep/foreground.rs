@@ -42,7 +42,7 @@ pub struct Foreground {
     /// The file with the pools of the coordinator in this process. `workers` then only reserves the data directory.
     pools: Option<PathBuf>,
     /// Log lines of a running trial, to be shown.
-    log: Option<mpsc::Receiver<logs::Line>>,
+    log: Option<mpsc::Receiver<logs::PrintedLine>>,
 }
 
 /// What Ctrl-C does.
@@ -86,7 +86,9 @@ impl Ending {
     }
 }
 
-async fn next_line(log: &mut Option<mpsc::Receiver<logs::Line>>) -> Option<logs::Line> {
+async fn next_line(
+    log: &mut Option<mpsc::Receiver<logs::PrintedLine>>,
+) -> Option<logs::PrintedLine> {
     log.as_mut()?.recv().await
 }
 

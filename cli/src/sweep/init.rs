@@ -17,7 +17,7 @@ use std::path::Path;
 use bonfire_client::Error;
 use bonfire_client::sweep::{findings, job};
 use bonfire_data::{ImportOptions, image_sets, peek, survey};
-use bonfire_domain::draft::{Draft, DraftError, Table, draft};
+use bonfire_domain::draft::{DataTable, Draft, DraftError, draft};
 use bonfire_domain::spec::check;
 use bonfire_sources::parse_types;
 use serde_json::json;
@@ -118,7 +118,7 @@ fn for_table(
     let written = &peeked.date_settings;
     options.reading.day_first = options.reading.day_first.or(written.day_first);
     options.reading.offsets.clone_from(&written.offsets);
-    let table = Table {
+    let table = DataTable {
         dataset,
         valid: valid.as_deref(),
         title,

@@ -20,7 +20,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 const QUEUE_LINES: usize = 1_000;
 
 /// A line that a trial has printed.
-pub struct Line {
+pub struct PrintedLine {
     pub trial: String,
     pub text: String,
 }
@@ -56,7 +56,7 @@ fn format_lines(lines: &[LogEntry]) -> String {
 async fn follow(mut link: Link, selector: &str, newest: Option<usize>) -> Outcome {
     let trial = documents::trial(&link.fleet, selector).await?.row.trial;
     // Without a running fleet there are no new lines.
-    let mut tail = Tail {
+    let mut tail = LogTail {
         fleet: link.fleet.clone(),
         trial,
         is_live: link.local().is_none(),
@@ -94,10 +94,10 @@ pub fn note_rest(trial: &str) {
 }
 
 /// Returns a channel with the lines of a trial, until it ends or the receiver is dropped.
-pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<Line> {
+pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<PrintedLine> {
     let (sender, receiver) = mpsc::channel(QUEUE_LINES);
     tokio::spawn(async move {
-        let mut tail = Tail {
+        let mut tail = LogTail {
             fleet,
             trial,
             is_live: true,
@@ -117,7 +117,7 @@ pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<Line> {
             for line in lines {
                 let trial = tail.trial.clone();
                 let text = text::log_line(&line.text);
-                if sender.send(Line { trial, text }).await.is_err() {
+                if sender.send(PrintedLine { trial, text }).await.is_err() {
                     return;
                 }
             }
@@ -127,7 +127,7 @@ pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<Line> {
 }
 
 /// Reads the log of a trial as it grows.
-struct Tail {
+struct LogTail {
     fleet: Fleet,
     trial: String,
     /// Whether there may be more lines.
@@ -135,7 +135,7 @@ struct Tail {
     reader: LogReader,
 }
 
-impl Tail {
+impl LogTail {
     /// The next lines; `None` when the trial has ended.
     async fn next(&mut self) -> Result<Option<Vec<LogEntry>>, Error> {
         // The last lines may arrive a little after the end.

@@ -24,10 +24,10 @@ pub struct Chart {
     /// Title of the horizontal axis.
     pub x: String,
     /// Lines with a name come first.
-    pub lines: Vec<Line>,
+    pub lines: Vec<ChartLine>,
 }
 
-pub struct Line {
+pub struct ChartLine {
     /// Lines with an empty name are drawn in grey.
     pub name: String,
     pub points: Vec<(f64, f64)>,
@@ -118,13 +118,13 @@ pub async fn sweep(global: &Global, args: &PlotSweep) -> Outcome {
     }
     let ranked: Vec<u32> = rank(&document).iter().map(|trial| trial.number).collect();
     let rank = |curve: &Curve| ranked.iter().position(|number| *number == curve.number);
-    let mut lines: Vec<(usize, Line)> = Vec::new();
+    let mut lines: Vec<(usize, ChartLine)> = Vec::new();
     let by_step = curves.trials.iter().any(|curve| needs_steps(&curve.epochs));
     for curve in curves.trials {
         let rank = rank(&curve).unwrap_or(usize::MAX);
         let places = if by_step { curve.steps } else { curve.epochs };
         let values = curve.values.iter().map(|value| value.unwrap_or(f64::NAN));
-        let line = Line {
+        let line = ChartLine {
             name: if rank < NAMED_MAX {
                 format!("trial {}", curve.number)
             } else {
@@ -164,7 +164,7 @@ pub async fn trial(global: &Global, args: &PlotTrial) -> Outcome {
         .values()
         .any(|points| needs_steps(&points.iter().map(|[epoch, ..]| *epoch).collect::<Vec<_>>()));
     let point = |[epoch, step, value]: [f64; 3]| (if by_step { step } else { epoch }, value);
-    let line = |(name, points): (String, Vec<[f64; 3]>)| Line {
+    let line = |(name, points): (String, Vec<[f64; 3]>)| ChartLine {
         name,
         points: points.into_iter().map(point).collect(),
     };
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_chart_is_drawn_in_all_forms() {
-        let line = |name: &str, slope: f64| Line {
+        let line = |name: &str, slope: f64| ChartLine {
             name: name.to_owned(),
             points: (0..20)
                 .map(|x| (f64::from(x), f64::from(x) * slope))

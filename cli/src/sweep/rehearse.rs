@@ -44,9 +44,9 @@ struct Stage<'a> {
 }
 
 /// Dropping it kills the worker, whose executors then end their programs and containers.
-struct Worker(Child);
+struct RehearsalWorker(Child);
 
-impl Drop for Worker {
+impl Drop for RehearsalWorker {
     fn drop(&mut self) {
         let _ = self.0.kill().and_then(|()| self.0.wait());
         std::thread::sleep(LOOK_INTERVAL);
@@ -220,7 +220,7 @@ impl Stage<'_> {
         Ok((first, second, other))
     }
 
-    fn worker(&self, name: &str) -> Result<Worker, Error> {
+    fn worker(&self, name: &str) -> Result<RehearsalWorker, Error> {
         let path = &self.scratch.path;
         let resources = &self.spec.resources;
         let address = self
@@ -256,7 +256,7 @@ impl Stage<'_> {
                 .spawn()
         });
         started
-            .map(Worker)
+            .map(RehearsalWorker)
             .map_err(|error| Error::failed(format!("cannot start a worker: {error}")))
     }
 
@@ -346,7 +346,7 @@ impl Stage<'_> {
         let new: Vec<_> = notes()
             .lines()
             .skip(old_notes)
-            .filter_map(|line| serde_json::from_str::<verdict::Note>(line).ok())
+            .filter_map(|line| serde_json::from_str::<verdict::OptimizerStepNote>(line).ok())
             .collect();
         start.notes = new.into_iter().skip_while(|note| !note.is_first).collect();
         Ok(start)

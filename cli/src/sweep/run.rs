@@ -14,7 +14,7 @@ use crate::connect::IfMissing;
 use crate::connect::console::{self, Console};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept};
-use crate::output::message::{Kind, tell};
+use crate::output::message::{MessageKind, tell};
 use crate::output::{hint, is_json, json, print, table};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 use crate::sweep::{has_files, idle_gpus, optimism, refit, resume, spec, unfinished};
@@ -141,7 +141,7 @@ async fn submit_to_workers(front: &mut Foreground, file: &SpecFile) -> Result<St
     }
     let name = create(front, file).await?;
     tell(
-        &Kind::Submitted { sweep: &name },
+        &MessageKind::Submitted { sweep: &name },
         &format!("{name} is submitted to {}", front.link.place()),
     );
     Ok(name)
@@ -196,7 +196,10 @@ pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<En
     }
     documents::control(&front.link.fleet, &row.sweep, SweepAction::Resume).await?;
     let sweep = &row.sweep;
-    tell(&Kind::Resumed { sweep }, &format!("{sweep} is resumed"));
+    tell(
+        &MessageKind::Resumed { sweep },
+        &format!("{sweep} is resumed"),
+    );
     let interrupt = on_interrupt(row.external);
     front.follow(&row.sweep, row.limit, interrupt).await
 }

@@ -5,7 +5,7 @@ use bonfire_client::dataset::files::total_bytes;
 use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID, rows_of};
 use bonfire_client::sweep::submit::{self, Submission, admit_file};
 use bonfire_client::sweep::{cut, data_files, findings};
-use bonfire_domain::admit::{Data, Notices, Table, Workers, describe_memory};
+use bonfire_domain::admit::{KnownData, Notices, Table, Workers, describe_memory};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::validate::Rows;
 use bonfire_sources::pretrained;
@@ -91,7 +91,7 @@ async fn admit(global: &Global, file: &SpecFile, training: Table<'_>) -> Result<
         Table::Files(_, Rows::First(rows)) => Some(rows),
         _ => None,
     };
-    let data = Data {
+    let data = KnownData {
         training,
         valid: valid.as_ref(),
         awaits_join: file.join_settings().is_some(),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bonfire_domain::admit::Stage;
-use bonfire_domain::change::{Plan, Step, plan};
+use bonfire_domain::change::{ChangePlan, ChangeStep, plan};
 use bonfire_domain::command::{Command, SweepAction, TrialAction};
 use bonfire_domain::effect::{Effect, Refusal};
 use bonfire_domain::spec::Spec;
@@ -30,7 +30,7 @@ pub(crate) async fn edit(
     settings: Vec<(String, String)>,
 ) -> Result<Changed, CommandError> {
     let id = find_sweep(context, sweep).await?;
-    take_steps(context, id, &[Step::Edit(settings)]).await
+    take_steps(context, id, &[ChangeStep::Edit(settings)]).await
 }
 
 /// Performs an action without an edit. Returns the name of the sweep, of the trial, or of the new trial.
@@ -42,20 +42,23 @@ pub(crate) async fn act(context: &Context, action: Action) -> Result<String, Com
 /// Performs an action together with an edit of its sweep.
 pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed, CommandError> {
     let has_edit = !change.settings.is_empty();
-    let edit = has_edit.then_some(Step::Edit(change.settings));
+    let edit = has_edit.then_some(ChangeStep::Edit(change.settings));
     let (id, steps) = match change.action {
         Action::Sweep(control) => {
             let id = find_sweep(context, control.sweep).await?;
             if control.action == SweepAction::Delete {
                 needed::check_sweep(context, id).await?;
             }
-            (id, [Some(Step::Sweep(control.action)), edit])
+            (id, [Some(ChangeStep::Sweep(control.action)), edit])
         }
         Action::Trial(control) => {
             let trial = find_trial(context, control.trial).await?;
             let number = trial.number;
             let action = control.action;
-            (trial.sweep, [edit, Some(Step::Trial { number, action })])
+            (
+                trial.sweep,
+                [edit, Some(ChangeStep::Trial { number, action })],
+            )
         }
         Action::Fork(fork) => {
             // The name may also be that of a checkpoint.
@@ -63,7 +66,7 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
             let name = format!("{}{at_step}", fork.trial);
             let has_step = name.contains('@');
             let (parent, step) = find_checkpoint(context, name).await?;
-            let fork = Step::Fork {
+            let fork = ChangeStep::Fork {
                 request: fork.request_id,
                 parent: parent.number,
                 step: has_step.then_some(step),
@@ -77,12 +80,12 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
 }
 
 /// Whether a step only ends work. That is allowed even if somebody else has raised the sweep above the limits of its owner.
-fn only_stops(step: &Step) -> bool {
+fn only_stops(step: &ChangeStep) -> bool {
     use SweepAction::{Cancel, Delete, Pause, SetAside, Stop};
     matches!(
         step,
-        Step::Sweep(Pause | SetAside | Cancel { .. } | Stop { .. } | Delete)
-            | Step::Trial {
+        ChangeStep::Sweep(Pause | SetAside | Cancel { .. } | Stop { .. } | Delete)
+            | ChangeStep::Trial {
                 action: TrialAction::Stop,
                 ..
             }
@@ -93,7 +96,7 @@ fn only_stops(step: &Step) -> bool {
 async fn take_steps(
     context: &Context,
     id: SweepId,
-    steps: &[Step],
+    steps: &[ChangeStep],
 ) -> Result<Changed, CommandError> {
     let mut changed = Changed::default();
     let mut taken = 0;
@@ -103,8 +106,8 @@ async fn take_steps(
     // The state has changed between two steps, for example by the request of another user.
     let done = match steps[..taken].first() {
         None => return Err(error),
-        Some(Step::Edit(_)) if changed.changes.is_empty() => return Err(error),
-        Some(Step::Edit(_)) => format!("has changed {}", changed.changes.join("; ")),
+        Some(ChangeStep::Edit(_)) if changed.changes.is_empty() => return Err(error),
+        Some(ChangeStep::Edit(_)) => format!("has changed {}", changed.changes.join("; ")),
         Some(_) => "has taken effect without its edit".to_owned(),
     };
     let text = format!("{error}; the request {done}");
@@ -115,7 +118,7 @@ async fn take_steps(
 async fn take_all(
     context: &Context,
     id: SweepId,
-    steps: &[Step],
+    steps: &[ChangeStep],
     taken: &mut usize,
     changed: &mut Changed,
 ) -> Result<(), CommandError> {
@@ -156,7 +159,7 @@ async fn take_all(
             }
             is_admitted = true;
         }
-        let is_edit = matches!(step, Step::Edit(_));
+        let is_edit = matches!(step, ChangeStep::Edit(_));
         let proposed = match plan.command {
             // Unlike other actions, an edit is also recorded if the token has no name.
             Some(command) if is_edit => {
@@ -183,7 +186,7 @@ async fn take_all(
         match (&refusal, step) {
             (Refusal::SpecChanged, _) if repeats < REPEATS_MAX => is_admitted = false,
             // The specs stay the same. Without admitting them again, the fork is quicker than the parent's next checkpoint.
-            (Refusal::NoSuchCheckpoint { .. }, Step::Fork { step: None, .. })
+            (Refusal::NoSuchCheckpoint { .. }, ChangeStep::Fork { step: None, .. })
                 if repeats < REPEATS_MAX => {}
             _ => return Err(CommandError::refused(refusal, is_edit)),
         }
@@ -195,8 +198,8 @@ async fn take_all(
 async fn plan_next(
     context: &Context,
     id: SweepId,
-    steps: Vec<Step>,
-) -> Result<(Plan, String, Option<Digest>, Arc<Spec>), CommandError> {
+    steps: Vec<ChangeStep>,
+) -> Result<(ChangePlan, String, Option<Digest>, Arc<Spec>), CommandError> {
     let cluster = match steps.len() {
         1 => context.app.read(move |v| v.cluster.excerpt(id)).await?,
         _ => context.app.snapshot().await?,
@@ -217,14 +220,14 @@ async fn plan_next(
 }
 
 /// The name of the sweep or trial that a step has changed or created.
-fn name_after(step: &Step, sweep: String, effects: &[Effect]) -> String {
+fn name_after(step: &ChangeStep, sweep: String, effects: &[Effect]) -> String {
     let created = effects.iter().find_map(|effect| match effect {
         Effect::TrialCreated { trial } => Some(trial.number),
         _ => None,
     });
     match step {
-        Step::Edit(_) | Step::Sweep(_) => sweep,
-        Step::Trial { number, .. } => format!("{sweep}/{number}"),
-        Step::Fork { parent, .. } => format!("{sweep}/{}", created.unwrap_or(*parent)),
+        ChangeStep::Edit(_) | ChangeStep::Sweep(_) => sweep,
+        ChangeStep::Trial { number, .. } => format!("{sweep}/{number}"),
+        ChangeStep::Fork { parent, .. } => format!("{sweep}/{}", created.unwrap_or(*parent)),
     }
 }

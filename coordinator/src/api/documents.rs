@@ -54,7 +54,7 @@ use selectors::dataset;
 use why::{Conditions, WaitingReasons, waiting_reasons};
 
 pub(crate) use curves::history;
-pub(crate) use pieces::Pieces;
+pub(crate) use pieces::StreamedDocument;
 
 /// Why a document is not available.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +88,7 @@ impl From<SelectError> for DocumentError {
 /// # Errors
 /// [`DocumentError`] if the path is invalid or names nothing that exists.
 pub(crate) async fn get(context: &Context, path: &str) -> Result<Document, DocumentError> {
-    let mut pieces = Pieces::open(context, path).await?;
+    let mut pieces = StreamedDocument::open(context, path).await?;
     let revision = pieces.revision;
     match pieces.join(DOCUMENT_BYTES_MAX).await? {
         (json, true) => Ok(Document { json, revision }),

@@ -1,7 +1,7 @@
 //! Sweeps that act for one person: under an account, in a folder with the variables of a shell, or with a terminal. Whoever changes what
 //! such a sweep runs gets that person's rights, so no role allows that.
 
-use bonfire_domain::change::Step;
+use bonfire_domain::change::ChangeStep;
 use bonfire_domain::cluster::SweepState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::id::SweepId;
@@ -83,7 +83,7 @@ pub(crate) async fn check_steps(
     context: &Context,
     id: SweepId,
     spec: &Spec,
-    steps: &[Step],
+    steps: &[ChangeStep],
 ) -> Result<(), CommandError> {
     let Some(program) = spec
         .program
@@ -98,12 +98,12 @@ pub(crate) async fn check_steps(
             .sweep(id)
             .is_some_and(|sweep| sweep.state == SweepState::Paused)
     });
-    if steps == [Step::Sweep(SweepAction::Resume)] && is_paused.await? {
+    if steps == [ChangeStep::Sweep(SweepAction::Resume)] && is_paused.await? {
         return Ok(());
     }
     check_owner(context, id, "edit, fork or retry it").await?;
     check_files_are_free(context, program, Some(id)).await?;
-    if program.console && !matches!(steps, [Step::Edit(_)]) {
+    if program.console && !matches!(steps, [ChangeStep::Edit(_)]) {
         Err(CommandError::InvalidRequest(
             "an interactive job is never repeated: start a new one".to_owned(),
         ))

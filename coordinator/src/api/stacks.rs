@@ -17,11 +17,11 @@ use crate::app::Input;
 /// How long to wait for the workers, which need up to 10 s.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(12);
 
-type Waiting = HashMap<(WorkerId, u64), oneshot::Sender<Vec<ProcessStack>>>;
+type PendingStackRequests = HashMap<(WorkerId, u64), oneshot::Sender<Vec<ProcessStack>>>;
 
 /// The requests that wait for an answer, by worker and number. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct StackRequests(Arc<Mutex<Waiting>>);
+pub(crate) struct StackRequests(Arc<Mutex<PendingStackRequests>>);
 
 /// A member of the running attempt, and the id and name of its worker.
 type Member = (AttemptId, WorkerId, String);
@@ -42,7 +42,7 @@ impl StackRequests {
         answer
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, PendingStackRequests> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

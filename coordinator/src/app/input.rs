@@ -1,6 +1,6 @@
 //! Inputs of the main loop.
 
-use super::waiting_clients::Reply;
+use super::waiting_clients::AskReply;
 use bonfire_consensus::LogDone;
 use bonfire_domain::ability::Abilities;
 use bonfire_domain::cluster::Cluster;
@@ -53,7 +53,7 @@ pub(crate) enum Input {
         /// The sweep and the request id.
         key: (SweepId, u64),
         client: u64,
-        reply: Reply,
+        reply: AskReply,
     },
     /// The client no longer waits for a trial.
     CancelAskTrial {

@@ -20,7 +20,7 @@ use super::input::Input;
 const PANIC_REASON: &str = "its sampler panicked, which is a bug: see the coordinator's log";
 
 /// Messages to the thread of a sampler, in the order of the log.
-enum Job {
+enum SamplerRequest {
     Learn(LogIndex, Event),
     /// See [`leader::Action::Suggest`].
     Suggest {
@@ -31,7 +31,7 @@ enum Job {
 }
 
 struct SuggesterHandle {
-    jobs: Sender<Job>,
+    jobs: Sender<SamplerRequest>,
     thread: JoinHandle<()>,
 }
 
@@ -68,7 +68,7 @@ impl Suggesters {
     }
 
     pub(super) fn learn(&self, sweep: SweepId, index: LogIndex, event: Event) {
-        self.send(sweep, Job::Learn(index, event));
+        self.send(sweep, SamplerRequest::Learn(index, event));
     }
 
     /// Asks for suggestions. The main loop gets them as [`leader::Input::Suggested`].
@@ -83,10 +83,10 @@ impl Suggesters {
         if !self.handles.contains_key(&sweep) {
             self.start(sweep, cluster.excerpt(sweep));
         }
-        self.send(sweep, Job::Suggest { first, count, seen });
+        self.send(sweep, SamplerRequest::Suggest { first, count, seen });
     }
 
-    fn send(&self, sweep: SweepId, job: Job) {
+    fn send(&self, sweep: SweepId, job: SamplerRequest) {
         if let Some(handle) = self.handles.get(&sweep) {
             // Fails only if the thread has ended because of a panic. The search of the sweep has ended then.
             let _ = handle.jobs.send(job);
@@ -124,7 +124,7 @@ impl Suggesters {
 fn run_sampler(
     sweep: SweepId,
     cluster: Cluster,
-    queue: &Receiver<Job>,
+    queue: &Receiver<SamplerRequest>,
     inputs: &mpsc::WeakSender<Input>,
 ) {
     // Becomes `None` after a panic, because the sampler may then be in an invalid state.
@@ -137,7 +137,7 @@ fn run_sampler(
     let mut sampler = sampler.ok();
     while let Ok(job) = queue.recv() {
         let (first, count, seen) = match job {
-            Job::Learn(index, event) => {
+            SamplerRequest::Learn(index, event) => {
                 if let Some((mut suggester, rebuilt)) = sampler.take() {
                     sampler = catch_unwind(AssertUnwindSafe(|| {
                         if index > rebuilt {
@@ -149,7 +149,7 @@ fn run_sampler(
                 }
                 continue;
             }
-            Job::Suggest { first, count, seen } => (first, count, seen),
+            SamplerRequest::Suggest { first, count, seen } => (first, count, seen),
         };
         let suggestions = sampler.as_ref().and_then(|(suggester, _)| {
             catch_unwind(AssertUnwindSafe(|| suggester.suggest(sweep, first, count))).ok()

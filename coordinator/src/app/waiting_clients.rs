@@ -12,18 +12,18 @@ use tokio::sync::oneshot;
 use super::App;
 use super::input::{AppError, Input};
 
-pub(super) type Reply = oneshot::Sender<Result<AskDocument, AppError>>;
+pub(super) type AskReply = oneshot::Sender<Result<AskDocument, AppError>>;
 
 /// The waiting clients. The leader limits their number.
 #[derive(Debug, Default)]
 pub(super) struct WaitingClients {
     /// By sweep and request id: the number of the client, and where to send the answer.
-    waiting: BTreeMap<(SweepId, u64), (u64, Reply)>,
+    waiting: BTreeMap<(SweepId, u64), (u64, AskReply)>,
 }
 
 impl WaitingClients {
     /// Adds a client. If it repeats a request, the earlier request is no longer answered.
-    pub(super) fn add(&mut self, key: (SweepId, u64), client: u64, reply: Reply) {
+    pub(super) fn add(&mut self, key: (SweepId, u64), client: u64, reply: AskReply) {
         self.waiting.insert(key, (client, reply));
     }
 

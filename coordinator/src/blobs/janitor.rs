@@ -23,7 +23,7 @@ use crate::config::store::StoreFault;
 use crate::observe::clock::Clock;
 use crate::observe::metrics::Metrics;
 use crate::tracking::runs::Runs;
-use crate::tracking::tracker::{Job, Tracker};
+use crate::tracking::tracker::{Tracker, TrackerRequest};
 
 /// Maximum number of blobs in a `Condemn` command.
 const CONDEMN_MAX: usize = 1_000;
@@ -62,10 +62,12 @@ impl Janitor {
                 None => return,
                 Some(LoopMessage::SweepDeleted(sweep)) => {
                     // Fails only while the coordinator stops.
-                    let _ = tracker.send(Job::SweepDeleted(sweep)).await;
+                    let _ = tracker.send(TrackerRequest::SweepDeleted(sweep)).await;
                 }
                 Some(LoopMessage::SegmentReplaced { journal, blob }) => {
-                    let _ = tracker.send(Job::SegmentReplaced { journal, blob }).await;
+                    let _ = tracker
+                        .send(TrackerRequest::SegmentReplaced { journal, blob })
+                        .await;
                 }
                 Some(LoopMessage::DeleteBlobs(chunks)) => {
                     tokio::select! {

@@ -1,7 +1,7 @@
 //! Calls [`bonfire_domain::admit`] with the manifests and the workers of this fleet.
 
 use bonfire_domain::Digest;
-use bonfire_domain::admit::{Admitted, Data, Stage, Workers, data_files_problems};
+use bonfire_domain::admit::{Admitted, KnownData, Stage, Workers, data_files_problems};
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
 use bonfire_domain::placement::smallest_gpu;
 use bonfire_domain::spec::{Problem, Spec};
@@ -48,7 +48,9 @@ pub(crate) async fn admit(
     let admitted = spawn_blocking(move || {
         let parse = |text: Option<String>| serde_json::from_str::<DatasetManifest>(&text?).ok();
         let [training, valid] = manifests.map(parse);
-        let data = training.as_ref().map(|one| Data::of(one, valid.as_ref()));
+        let data = training
+            .as_ref()
+            .map(|one| KnownData::of(one, valid.as_ref()));
         bonfire_domain::admit::admit(&spec, &stage, data, &workers)
     });
     match admitted.await {

@@ -9,7 +9,8 @@ use bonfire_domain::command::Command;
 use bonfire_domain::effect::Refusal;
 use bonfire_domain::origin::Origin;
 use bonfire_domain::retraining::{
-    self, Package, Retraining, RolloutSettings, Situation, Step, decide, remove_job,
+    self, DeploymentSituation, Package, Retraining, RetrainingStep, RolloutSettings, decide,
+    remove_job,
 };
 use bonfire_domain::spec::Spec;
 use bonfire_records::{
@@ -181,14 +182,20 @@ impl Retrainer {
         let model = stored.deployment.model.clone();
         let (retraining, with) = match step {
             None => return Ok(has_removed),
-            Some(Step::Resume(command)) => return Ok(self.propose(command).await?.is_ok()),
-            Some(Step::Submit(command)) => match self.submit(command, stored).await? {
+            Some(RetrainingStep::Resume(command)) => {
+                return Ok(self.propose(command).await?.is_ok());
+            }
+            Some(RetrainingStep::Submit(command)) => match self.submit(command, stored).await? {
                 Ok(()) => return Ok(true),
                 Err(reason) => (last.end(reason, time), None),
             },
-            Some(Step::Store(next)) => (next, None),
-            Some(Step::Register(next, package)) => (next, Some(register(model, package, time))),
-            Some(Step::RollOut(next, settings)) => (next, Some(roll_out(model, settings, time))),
+            Some(RetrainingStep::Store(next)) => (next, None),
+            Some(RetrainingStep::Register(next, package)) => {
+                (next, Some(register(model, package, time)))
+            }
+            Some(RetrainingStep::RollOut(next, settings)) => {
+                (next, Some(roll_out(model, settings, time)))
+            }
         };
         Ok(match stored.write(&self.runs, retraining, with).await {
             Err(RunsError::Refused(refusal)) => {
@@ -200,7 +207,10 @@ impl Retrainer {
     }
 
     /// The command that removes a finished job, and the step of the last retraining.
-    async fn decide(&self, stored: Stored) -> Result<(Option<Command>, Option<Step>), AppError> {
+    async fn decide(
+        &self,
+        stored: Stored,
+    ) -> Result<(Option<Command>, Option<RetrainingStep>), AppError> {
         let spec = Retrain::read(stored.deployment.retrain.as_ref()).spec;
         let origin = Origin {
             git: None,
@@ -208,7 +218,7 @@ impl Retrainer {
             system: format!("{} {}", std::env::consts::OS, std::env::consts::ARCH),
         };
         let decided = self.app.read_local(move |view| {
-            let now = Situation {
+            let now = DeploymentSituation {
                 cluster: view.cluster,
                 name: &stored.deployment.name,
                 deployment: &stored.deployment.spec,

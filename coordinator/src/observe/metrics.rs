@@ -37,11 +37,11 @@ pub(crate) struct Metrics {
     workers: Gauge<i64>,
     workers_connected: Gauge<i64>,
     set_aside: Family<SetAside, Gauge<i64>>,
-    sweeps: Family<State, Gauge<i64>>,
-    trials: Family<State, Gauge<i64>>,
+    sweeps: Family<StateLabel, Gauge<i64>>,
+    trials: Family<StateLabel, Gauge<i64>>,
     sweeps_waiting: Gauge<i64>,
-    gpus_used: Family<User, Gauge<f64, AtomicU64>>,
-    gpu_hours: Family<User, Counter<f64, AtomicU64>>,
+    gpus_used: Family<UserLabel, Gauge<f64, AtomicU64>>,
+    gpu_hours: Family<UserLabel, Counter<f64, AtomicU64>>,
     ready: Gauge<i64>,
     store_failing: Gauge<i64>,
     store_failures: Counter,
@@ -75,13 +75,13 @@ struct ModelColumn {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct State {
+struct StateLabel {
     state: &'static str,
 }
 
 /// The name of a token; empty for the fleet's own.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct User {
+struct UserLabel {
     user: String,
 }
 
@@ -241,17 +241,17 @@ impl Metrics {
         }
         for (state, n) in &levels.sweeps {
             self.sweeps
-                .get_or_create(&State { state })
+                .get_or_create(&StateLabel { state })
                 .set(n.cast_signed());
         }
         for (state, n) in &levels.trials {
             self.trials
-                .get_or_create(&State { state })
+                .get_or_create(&StateLabel { state })
                 .set(n.cast_signed());
         }
         self.sweeps_waiting.set(to_i64(levels.sweeps_waiting));
         for (user, gpus) in levels.gpus {
-            let user = User {
+            let user = UserLabel {
                 user: escape_label(&user.unwrap_or_default()),
             };
             self.gpus_used.get_or_create(&user).set(gpus.now);

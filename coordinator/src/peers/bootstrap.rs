@@ -57,7 +57,7 @@ pub(crate) struct PeerStatus {
 
 /// Files that all coordinators must have: the certificate authority, and the last time at which the fleet ran.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Authority {
+pub(crate) struct AuthorityFiles {
     pub(crate) certificate: String,
     pub(crate) key: String,
     /// Needed because time without a coordinator does not count towards time limits.
@@ -90,7 +90,7 @@ pub(crate) async fn prepare(config: &CoordinatorConfig) -> Result<(), StartError
     }
     create_private_dir(data)?;
     let write = |name: &str, text: &str| write_private(&data.join(name), text.as_bytes());
-    if let Some(Authority {
+    if let Some(AuthorityFiles {
         certificate, key, ..
     }) = authority
     {

@@ -14,7 +14,7 @@ use std::path::Path;
 use bonfire_consensus::{DiskLog, LogStore, SnapshotFile, StateMachine};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::bootstrap::Authority;
+use super::bootstrap::AuthorityFiles;
 use super::requests::{get_bytes, get_json};
 use super::runs_follower;
 use crate::app::{ClusterMachine, MembershipChange, RunsEntries, RunsEntry};
@@ -88,7 +88,7 @@ async fn fetch_from(disk: &Disk, from: &str, generation: u64) -> Result<(), Stri
     let data = disk.data.path();
     let token = &disk.tokens.fleet();
     runs_follower::copy_database(&disk.runs, from, token).await?;
-    let authority: Authority = get_json(from, token, "/v1/peers/authority").await?;
+    let authority: AuthorityFiles = get_json(from, token, "/v1/peers/authority").await?;
     if let Some(time) = authority.time {
         write_private(&data.join(TIME), time.as_bytes()).map_err(|e| e.to_string())?;
     }

@@ -11,15 +11,15 @@ use crate::tracking::tracker::{journals, remove_journal, unsealed};
 
 /// The journals with the copies. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct FollowerJournals(Arc<Inner>);
+pub(super) struct FollowerJournals(Arc<JournalsInner>);
 
-struct Inner {
+struct JournalsInner {
     dir: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<JournalState>,
 }
 
 #[derive(Default)]
-struct State {
+struct JournalState {
     /// This coordinator leads or begins to lead, so its tracker uses the journals.
     is_closed: bool,
     open: Option<Journal>,
@@ -27,13 +27,13 @@ struct State {
 
 impl FollowerJournals {
     pub(super) fn new(dir: PathBuf) -> FollowerJournals {
-        FollowerJournals(Arc::new(Inner {
+        FollowerJournals(Arc::new(JournalsInner {
             dir,
             state: Mutex::default(),
         }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, JournalState> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -43,7 +43,7 @@ impl FollowerJournals {
 
     /// Sets whether reports are refused.
     pub(super) fn set_closed(&self, is_closed: bool) {
-        *self.state() = State {
+        *self.state() = JournalState {
             is_closed,
             open: None,
         };

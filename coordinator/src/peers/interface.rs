@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use tokio_util::io::ReaderStream;
 use tokio_util::sync::CancellationToken;
 
-use super::bootstrap::{Authority, PeerStatus};
+use super::bootstrap::{AuthorityFiles, PeerStatus};
 use super::follower_journals::FollowerJournals;
 use super::{access, first_snapshot, runs_follower};
 use crate::access::caller::caller;
@@ -41,7 +41,7 @@ use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;
 use crate::replication::group::{Coordinators, peer_port};
 use crate::replication::messages::split_messages;
-use crate::replication::pieces::{PieceError, Pieces};
+use crate::replication::pieces::{PartialMessages, PieceError};
 use crate::replication::replicator::{FILES_PATH, REACHES_STORE};
 use crate::server::accept;
 use crate::server::connections::Acceptor;
@@ -60,9 +60,9 @@ type LeaderWatch = watch::Receiver<Option<u64>>;
 
 /// Answers requests of the other coordinators. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct PeerServer(Arc<Inner>);
+pub(crate) struct PeerServer(Arc<PeersInner>);
 
-struct Inner {
+struct PeersInner {
     /// The `--join` list that this coordinator was started with.
     join: Vec<String>,
     /// The data directory had a log before this coordinator joined others.
@@ -74,7 +74,7 @@ struct Inner {
     tokens: Tokens,
     encryption: Option<Encryption>,
     journals: FollowerJournals,
-    pieces: Mutex<Pieces>,
+    pieces: Mutex<PartialMessages>,
     /// Whether the last reports could be stored. Of several errors in a row, only the first is logged.
     stores_reports: AtomicBool,
     runs: Runs,
@@ -101,7 +101,7 @@ impl PeerServer {
             is_full: Arc::default(),
             replicator: None,
         };
-        PeerServer(Arc::new(Inner {
+        PeerServer(Arc::new(PeersInner {
             journals: FollowerJournals::new(disk.data.tracker()),
             pieces: Mutex::default(),
             stores_reports: AtomicBool::new(true),
@@ -249,9 +249,9 @@ async fn reaches_store(State(peer_server): State<PeerServer>) -> StatusCode {
     }
 }
 
-async fn authority(State(peer_server): State<PeerServer>) -> Json<Authority> {
+async fn authority(State(peer_server): State<PeerServer>) -> Json<AuthorityFiles> {
     let read = |name: &str| std::fs::read_to_string(peer_server.0.data.join(name));
-    Json(Authority {
+    Json(AuthorityFiles {
         certificate: read(AUTHORITY).unwrap_or_default(),
         key: read(AUTHORITY_KEY).unwrap_or_default(),
         time: read(TIME).ok(),
@@ -376,7 +376,7 @@ async fn runs(State(peer_server): State<PeerServer>) -> Result<Body, StatusCode>
     }
     peer_server.0.runs.catch_up().await;
     let copied = tokio::task::spawn_blocking(move || {
-        let Inner { data, runs, .. } = &*peer_server.0;
+        let PeersInner { data, runs, .. } = &*peer_server.0;
         let folder = create_temporary_folder(data)?;
         let from = runs.path().parent().unwrap_or(data);
         let copied = copy_runs(from, &folder).map_err(std::io::Error::other);

@@ -32,7 +32,7 @@ impl Peers {
             let (sender, queue) = mpsc::channel(MESSAGES_MAX);
             let address = peer_address(address).unwrap_or_default();
             if let Ok(fleet) = Fleet::at(&address, token) {
-                let sender = Sender {
+                let sender = MessageSender {
                     path: format!("/v1/peers/{}/log/{}", nodes.own_id, nodes.generation),
                     to: fleet.blobs(),
                     queue,
@@ -53,13 +53,13 @@ impl Peers {
 }
 
 /// Sends the queued messages to one coordinator, one request at a time.
-struct Sender {
+struct MessageSender {
     path: String,
     to: HttpClient,
     queue: mpsc::Receiver<Vec<u8>>,
 }
 
-impl Sender {
+impl MessageSender {
     /// Ends when the queue is closed.
     async fn run(mut self) {
         while let Some(first) = self.queue.recv().await {

@@ -34,9 +34,9 @@ pub(crate) enum PieceError {
 
 /// The messages that have arrived in part, by the node id of their sender, each with its whole length.
 #[derive(Default)]
-pub(crate) struct Pieces(BTreeMap<u64, (u64, Vec<u8>)>);
+pub(crate) struct PartialMessages(BTreeMap<u64, (u64, Vec<u8>)>);
 
-impl Pieces {
+impl PartialMessages {
     /// Adds a piece. Returns the message if this was its last one.
     ///
     /// # Errors
@@ -77,7 +77,7 @@ mod tests {
     fn a_message_arrives_whole_or_not_at_all() {
         let message: Vec<u8> = (0..2 * PIECE_BYTES + 5).map(|n| (n % 251) as u8).collect();
         let all: Vec<Bytes> = split(&message).collect();
-        let mut pieces = Pieces::default();
+        let mut pieces = PartialMessages::default();
         let mut add = |from, index: usize| pieces.add(from, all[index].clone());
         assert_eq!(add(1, 0), Ok(None));
         assert_eq!(add(1, 2), Err(PieceError::OutOfOrder));

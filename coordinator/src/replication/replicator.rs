@@ -44,9 +44,9 @@ pub(crate) enum BlobStore {
 
 /// Clients for all other coordinators. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Replicator(Arc<Inner>);
+pub(crate) struct Replicator(Arc<ReplicatorInner>);
 
-struct Inner {
+struct ReplicatorInner {
     /// The node id of this coordinator.
     own_id: u64,
     peers: Vec<Peer>,
@@ -93,7 +93,7 @@ impl Replicator {
                 runs_client: client(&format!("{address}{FILES_PATH}"))?,
             })
         };
-        Replicator(Arc::new(Inner {
+        Replicator(Arc::new(ReplicatorInner {
             own_id: nodes.own_id,
             peers: nodes.others().filter_map(peer).collect(),
             runtime: Handle::current(),
@@ -104,7 +104,7 @@ impl Replicator {
     /// A replicator that only copies to those of its coordinators that are in `addresses`.
     pub(crate) fn limited_to(&self, addresses: &BTreeMap<u64, String>) -> Replicator {
         let peers = self.0.peers.iter();
-        Replicator(Arc::new(Inner {
+        Replicator(Arc::new(ReplicatorInner {
             own_id: self.0.own_id,
             peers: peers
                 .filter(|peer| addresses.contains_key(&peer.id))

@@ -42,7 +42,9 @@ use crate::replication::replicator::{BlobStore, Replicator};
 use crate::server::accept;
 use crate::server::connections::Acceptor;
 use crate::server::disk::Disk;
-use crate::tracking::tracker::{Index, Job, StoredSegment, Tracker, TrackerEnd, TrackerParts};
+use crate::tracking::tracker::{
+    Index, StoredSegment, Tracker, TrackerEnd, TrackerParts, TrackerRequest,
+};
 use crate::tracking::trial_runs::TrialRuns;
 
 /// Interval of the ticks for the main loop.
@@ -294,7 +296,7 @@ impl LeaderServices {
         }
         // Before it ends, the tracker writes the reports that are still queued.
         if tracker_result.is_none() {
-            let _ = context.tracker.send(Job::Stop).await;
+            let _ = context.tracker.send(TrackerRequest::Stop).await;
             tracker_result = Some(tracker_end.await);
         }
         if loop_result.is_none() {
@@ -429,7 +431,7 @@ async fn log_segments(
         };
         if context
             .tracker
-            .send(Job::SegmentLogged { journal, result })
+            .send(TrackerRequest::SegmentLogged { journal, result })
             .await
             .is_err()
         {

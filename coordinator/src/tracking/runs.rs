@@ -30,24 +30,24 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Creates a table with the index of the last log entry that the database has. Only used with several coordinators.
 const CREATE_STORED: &str = "CREATE TABLE IF NOT EXISTS stored (entry INTEGER NOT NULL)";
 
-type Reply = oneshot::Sender<Result<WriteResult, RunsError>>;
+type WriteReply = oneshot::Sender<Result<WriteResult, RunsError>>;
 
 /// Jobs of the writing thread.
-enum Job {
+enum WriterRequest {
     Write {
         write: Box<Write>,
         /// The log index of the change, if there are several coordinators.
         index: Option<u64>,
-        reply: Option<Reply>,
+        reply: Option<WriteReply>,
     },
     /// Replaces the database by a copy of another coordinator's.
-    Replace { with: PathBuf, reply: Reply },
+    Replace { with: PathBuf, reply: WriteReply },
 }
 
 /// The database of runs, and the files of the runs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Runs {
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<WriterRequest>,
     /// This list is replaced together with the database, so that connections to the previous one are not used again.
     readers: Arc<Mutex<Readers>>,
     path: PathBuf,
@@ -71,7 +71,7 @@ struct Replication {
     /// Set while this coordinator leads.
     app: Option<App>,
     /// Callers that wait for a change to be stored, by the random id of the change.
-    waiting: HashMap<u64, Reply>,
+    waiting: HashMap<u64, WriteReply>,
 }
 
 /// The error if the writing thread has ended, or this coordinator has lost the lead.
@@ -93,7 +93,7 @@ impl Runs {
         let files = LocalBlobs::open(&dir.join(FILES))?;
         let (jobs, queue) = mpsc::channel(WRITES_MAX);
         let (stored_sender, stored) = watch::channel(0);
-        let writer = Writer {
+        let writer = RunsWriter {
             connection,
             path: path.clone(),
             stored: stored_sender,
@@ -164,7 +164,7 @@ impl Runs {
         let reply = self.replication().waiting.remove(&id);
         let write = Box::new(write);
         let index = Some(index);
-        let job = Job::Write {
+        let job = WriterRequest::Write {
             write,
             index,
             reply,
@@ -175,7 +175,7 @@ impl Runs {
     /// Replaces the database by a copy of another coordinator's.
     pub(crate) async fn replace(&self, with: PathBuf) -> Result<(), RunsError> {
         let (reply, answer) = oneshot::channel();
-        let sent = self.jobs.send(Job::Replace { with, reply }).await;
+        let sent = self.jobs.send(WriterRequest::Replace { with, reply }).await;
         sent.map_err(|_| interrupted())?;
         answer.await.map_err(|_| interrupted())??;
         *self.readers.lock().unwrap_or_else(PoisonError::into_inner) = Readers::default();
@@ -224,7 +224,7 @@ impl Runs {
             (replication.is_on, replication.app.clone())
         };
         if !is_on {
-            let job = Job::Write {
+            let job = WriterRequest::Write {
                 write: Box::new(write),
                 index: None,
                 reply: Some(reply),
@@ -285,7 +285,7 @@ pub(crate) fn open_with_changes(
 ) -> Result<Connection, StartError> {
     std::fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
     let path = dir.join(DATABASE);
-    let mut writer = Writer {
+    let mut writer = RunsWriter {
         connection: bonfire_records::open(&path).map_err(StartError::Runs)?,
         path,
         stored: watch::channel(0).0,
@@ -303,20 +303,20 @@ pub(crate) fn open_with_changes(
 }
 
 /// State of the writing thread.
-struct Writer {
+struct RunsWriter {
     connection: Connection,
     path: PathBuf,
     stored: watch::Sender<u64>,
 }
 
-impl Writer {
+impl RunsWriter {
     /// Handles jobs until the queue is closed.
-    fn run(mut self, mut queue: mpsc::Receiver<Job>) {
+    fn run(mut self, mut queue: mpsc::Receiver<WriterRequest>) {
         while let Some(first) = queue.blocking_recv() {
             let mut writes = Vec::new();
             let mut replies = Vec::new();
             let mut job = Some(first);
-            while let Some(Job::Write {
+            while let Some(WriterRequest::Write {
                 write,
                 index,
                 reply,
@@ -331,14 +331,14 @@ impl Writer {
                 };
             }
             self.write(&writes, replies);
-            if let Some(Job::Replace { with, reply }) = job {
+            if let Some(WriterRequest::Replace { with, reply }) = job {
                 let _ = reply.send(self.replace(&with));
             }
         }
     }
 
     /// Makes several changes, and answers their callers.
-    fn write(&mut self, writes: &[(Write, Option<u64>)], replies: Vec<Option<Reply>>) {
+    fn write(&mut self, writes: &[(Write, Option<u64>)], replies: Vec<Option<WriteReply>>) {
         if writes.is_empty() {
             return;
         }

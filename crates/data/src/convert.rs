@@ -25,7 +25,7 @@ use bonfire_spec::excerpt;
 use bonfire_spec::spec::ColumnKind;
 use serde_json::{Map, Value};
 
-pub(crate) use self::encoded::{Images, file_names, find_file, is_image_struct};
+pub(crate) use self::encoded::{ImageReadOptions, file_names, find_file, is_image_struct};
 pub(crate) use self::infer::SchemaInference;
 pub(crate) use self::profile::is_bytes;
 use self::values::InvalidRows;
@@ -92,7 +92,7 @@ pub(crate) struct Schema {
     pub decimal: Option<Decimal>,
     /// `day_first` and `offsets`, as far as the values show them.
     pub date_settings: bonfire_spec::spec::Reading,
-    pub images: Images,
+    pub images: ImageReadOptions,
 }
 
 impl Schema {
@@ -107,7 +107,7 @@ impl Schema {
             file_schema,
             decimal: None,
             date_settings: Default::default(),
-            images: Images::OfSource,
+            images: ImageReadOptions::OfSource,
         }
     }
 

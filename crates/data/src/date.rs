@@ -7,28 +7,28 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime};
 pub(crate) use column::DateTexts;
 
 /// Date formats. A time in any common form may follow the date, except for the last formats, which describe the whole text.
-const FORMATS: [Format; 21] = [
-    Format("%Y-%m-%d", "year-month-day"),
-    Format("%Y/%m/%d", "year/month/day"),
-    Format("%Y.%m.%d", "year.month.day"),
-    Format("%d.%m.%Y", "day.month.year"),
-    Format("%d.%m.%y", "day.month.year"),
-    Format("%m/%d/%Y", "month/day/year"),
-    Format("%d/%m/%Y", "day/month/year"),
-    Format("%m/%d/%y", "month/day/year"),
-    Format("%d/%m/%y", "day/month/year"),
-    Format("%m-%d-%Y", "month-day-year"),
-    Format("%d-%m-%Y", "day-month-year"),
-    Format("%d %B %Y", "day month year"),
-    Format("%d-%B-%Y", "day-month-year"),
-    Format("%d-%B-%y", "day-month-year"),
-    Format("%B %d, %Y", "month day, year"),
-    Format("%a, %d %B %Y", "weekday, day month year"),
-    Format("%Y-%m", "year-month"),
-    Format("%B %Y", "month year"),
-    Format("%a %B %d %H:%M:%S %Y", "weekday month day time year"),
-    Format("%a %B %d %H:%M:%S %z %Y", "weekday month day time year"),
-    Format("%d/%B/%Y:%H:%M:%S %z", "day/month/year:time"),
+const FORMATS: [DatePattern; 21] = [
+    DatePattern("%Y-%m-%d", "year-month-day"),
+    DatePattern("%Y/%m/%d", "year/month/day"),
+    DatePattern("%Y.%m.%d", "year.month.day"),
+    DatePattern("%d.%m.%Y", "day.month.year"),
+    DatePattern("%d.%m.%y", "day.month.year"),
+    DatePattern("%m/%d/%Y", "month/day/year"),
+    DatePattern("%d/%m/%Y", "day/month/year"),
+    DatePattern("%m/%d/%y", "month/day/year"),
+    DatePattern("%d/%m/%y", "day/month/year"),
+    DatePattern("%m-%d-%Y", "month-day-year"),
+    DatePattern("%d-%m-%Y", "day-month-year"),
+    DatePattern("%d %B %Y", "day month year"),
+    DatePattern("%d-%B-%Y", "day-month-year"),
+    DatePattern("%d-%B-%y", "day-month-year"),
+    DatePattern("%B %d, %Y", "month day, year"),
+    DatePattern("%a, %d %B %Y", "weekday, day month year"),
+    DatePattern("%Y-%m", "year-month"),
+    DatePattern("%B %Y", "month year"),
+    DatePattern("%a %B %d %H:%M:%S %Y", "weekday month day time year"),
+    DatePattern("%a %B %d %H:%M:%S %z %Y", "weekday month day time year"),
+    DatePattern("%d/%B/%Y:%H:%M:%S %z", "day/month/year:time"),
 ];
 /// Stands for the format without a date: a time of day, or a duration as pandas writes it (`08:30`, `2 days 08:30:00`).
 const TIME: usize = FORMATS.len();
@@ -36,7 +36,7 @@ const TIME: usize = FORMATS.len();
 const BYTES_MAX: usize = 48;
 
 /// A pattern of `chrono`, and its name for messages.
-struct Format(&'static str, &'static str);
+struct DatePattern(&'static str, &'static str);
 
 /// The date formats that fit all texts seen so far, as a bit set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ impl DateFormat {
         if text.len() > BYTES_MAX || !text.bytes().any(|b| b.is_ascii_digit()) {
             return None;
         }
-        let Some(Format(format, _)) = FORMATS.get(self.0) else {
+        let Some(DatePattern(format, _)) = FORMATS.get(self.0) else {
             return duration(text);
         };
         let (date, rest) = match *format {

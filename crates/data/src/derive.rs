@@ -22,7 +22,7 @@ use crate::number::Decimal;
 use crate::table::{Cell, Table, cells};
 
 /// Row indices of a version.
-pub type RowSet = HashSet<u64>;
+pub type RowIndices = HashSet<u64>;
 
 /// Writes the rows of several versions, one after the other, as a new version. If a version lacks a column, its rows have no value there.
 ///
@@ -32,7 +32,7 @@ pub type RowSet = HashSet<u64>;
 /// # Errors
 /// The columns differ, no rows are left, or a file cannot be read or written.
 pub fn combine(
-    parts: &[(&DatasetManifest, &RowSet)],
+    parts: &[(&DatasetManifest, &RowIndices)],
     blob: BlobPath<'_>,
     out: &Path,
 ) -> Result<DatasetManifest, DataError> {
@@ -89,9 +89,9 @@ pub fn superseded_rows(
     dataset: &DatasetManifest,
     key: &[String],
     blob: BlobPath<'_>,
-) -> Result<RowSet, DataError> {
+) -> Result<RowIndices, DataError> {
     let mut newest = HashMap::new();
-    let mut rows = RowSet::new();
+    let mut rows = RowIndices::new();
     for_each_key(dataset, key, blob, |row, key| {
         rows.extend(newest.insert(key, row));
     })?;
@@ -107,12 +107,12 @@ pub fn replaced_rows(
     new: &DatasetManifest,
     key: &[String],
     blob: BlobPath<'_>,
-) -> Result<RowSet, DataError> {
+) -> Result<RowIndices, DataError> {
     let mut keys = HashSet::new();
     for_each_key(new, key, blob, |_, key| {
         keys.insert(key);
     })?;
-    let mut rows = RowSet::new();
+    let mut rows = RowIndices::new();
     for_each_key(old, key, blob, |row, key| {
         if keys.contains(&key) {
             rows.insert(row);
@@ -334,10 +334,15 @@ mod tests {
         let two = imported(folder, 5_000..10_000);
         let replaced = replaced_rows(&one, &two, &["id".to_owned()], &blob).unwrap();
         assert_eq!(replaced, (5_000..6_000).collect());
-        let found = combine(&[(&one, &replaced), (&two, &RowSet::new())], &blob, folder).unwrap();
+        let found = combine(
+            &[(&one, &replaced), (&two, &RowIndices::new())],
+            &blob,
+            folder,
+        )
+        .unwrap();
         assert_eq!((found.version, found.rows), (all.version, 10_000));
         assert_eq!((&found.columns, &found.files), (&all.columns, &all.files));
-        let none: RowSet = (0..10_000).collect();
+        let none: RowIndices = (0..10_000).collect();
         assert!(combine(&[(&all, &none)], &blob, folder).is_err());
     }
 
@@ -355,7 +360,7 @@ mod tests {
         assert_eq!((day.day_first, month.day_first), (true, false));
         let decimals = [&day, &month].map(|version| version.decimal.as_deref());
         assert_eq!(decimals, [Some(","), Some(".")]);
-        let none = RowSet::new();
+        let none = RowIndices::new();
         let both = combine(&[(&day, &none), (&day, &none)], &blob, folder).unwrap();
         assert!(both.day_first);
         assert_eq!(both.decimal, day.decimal);
@@ -378,9 +383,9 @@ mod tests {
         let key = ["id".to_owned()];
         assert_eq!(
             superseded_rows(&new, &key, &blob).unwrap(),
-            RowSet::from([0])
+            RowIndices::from([0])
         );
-        let none = RowSet::new();
+        let none = RowIndices::new();
         let found = combine(&[(&old, &none), (&new, &none)], &blob, folder).unwrap();
         let nulls: Vec<(&str, u64)> = found
             .columns

@@ -13,7 +13,7 @@ use bonfire_spec::dataset::{BLOCK_ROWS, Column, DatasetManifest};
 use self::pipeline::Pipeline;
 pub use self::survey::survey;
 use crate::blob::{Output, OutputDir};
-use crate::convert::{Images, Schema, SchemaInference};
+use crate::convert::{ImageReadOptions, Schema, SchemaInference};
 use crate::error::{DataError, SkippedRow};
 use crate::notice::Notice;
 use crate::options::ImportOptions;
@@ -47,7 +47,7 @@ pub fn import(
     options: &ImportOptions,
     out: impl Into<Output>,
     progress: &mut dyn FnMut(Progress) -> bool,
-) -> Result<Imported, DataError> {
+) -> Result<ImportedTable, DataError> {
     let out = out.into();
     import_into(source, options, &|| OutputDir::open(out.clone()), progress)
 }
@@ -64,14 +64,14 @@ pub fn source_bytes(source: &Path, progress: &mut dyn FnMut(Progress) -> bool) -
     sum.unwrap_or_default()
 }
 
-type Imported = (DatasetManifest, Vec<Notice>, Vec<SkippedRow>);
+type ImportedTable = (DatasetManifest, Vec<Notice>, Vec<SkippedRow>);
 
 fn import_into(
     source: &Path,
     options: &ImportOptions,
     out: &dyn Fn() -> Result<OutputDir, DataError>,
     progress: &mut dyn FnMut(Progress) -> bool,
-) -> Result<Imported, DataError> {
+) -> Result<ImportedTable, DataError> {
     drop(out()?); // reports an unwritable folder before anything is read
     if let Some(imported) = import_at_once(source, options, out, progress)? {
         return Ok(imported);
@@ -92,7 +92,7 @@ fn import_at_once(
     options: &ImportOptions,
     out: &dyn Fn() -> Result<OutputDir, DataError>,
     progress: &mut dyn FnMut(Progress) -> bool,
-) -> Result<Option<Imported>, DataError> {
+) -> Result<Option<ImportedTable>, DataError> {
     let mut rows = SourceReader::open(source, options, progress)?;
     let mut block = rows.read_block(BLOCK_ROWS as usize)?;
     let inference = infer_from_block(&rows, &mut block)?;
@@ -147,7 +147,7 @@ fn write(
     options: &ImportOptions,
     out: OutputDir,
     progress: &mut dyn FnMut(Progress) -> bool,
-) -> Result<Imported, DataError> {
+) -> Result<ImportedTable, DataError> {
     let log = rows.log().clone();
     let log = is_final.then_some(&log);
     let mut pipeline = Pipeline::new(schema, out)?;
@@ -276,7 +276,7 @@ pub fn peek_with_progress(
     let mut rows = SourceReader::open(source, options, progress)?;
     let mut block = rows.read_block(BLOCK_ROWS as usize)?;
     let mut schema = infer_from_block(&rows, &mut block)?.finish(&rows, options)?;
-    schema.images = Images::Unread;
+    schema.images = ImageReadOptions::Unread;
     let batch = schema.convert(block, Some(rows.log()))?;
     let mut statistics = DatasetStatistics::new(&schema.plans);
     statistics.add(&batch);

@@ -8,7 +8,7 @@ pub(crate) enum InputFormat {
     /// f32 values.
     Floats,
     /// The same for a table, but each one-hot column of several categories is a u32: its index + 1, or 0 for none.
-    Indexed(Box<[Span]>),
+    Indexed(Box<[ColumnInputs]>),
     /// One byte for each value, channel by channel. Has the value of each byte in each channel.
     Pixels(Box<[[f32; 256]; 3]>),
     /// u16 tokens.
@@ -19,24 +19,26 @@ pub(crate) enum InputFormat {
 
 /// The inputs of a column in [`InputFormat::Indexed`], with their number.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Span {
+pub(crate) enum ColumnInputs {
     Floats(usize),
     OneHot(usize),
 }
 
-impl Span {
-    pub fn of(encoding: &Encoding) -> Span {
+impl ColumnInputs {
+    pub fn of(encoding: &Encoding) -> ColumnInputs {
         match encoding {
-            Encoding::OneHot { values, .. } if values.len() > 1 => Span::OneHot(values.len()),
-            _ => Span::Floats(encoding.width().unwrap_or(0)),
+            Encoding::OneHot { values, .. } if values.len() > 1 => {
+                ColumnInputs::OneHot(values.len())
+            }
+            _ => ColumnInputs::Floats(encoding.width().unwrap_or(0)),
         }
     }
 
     /// Its stored size.
     pub fn bytes(self) -> usize {
         match self {
-            Span::Floats(count) => 4 * count,
-            Span::OneHot(_) => 4,
+            ColumnInputs::Floats(count) => 4 * count,
+            ColumnInputs::OneHot(_) => 4,
         }
     }
 }
@@ -45,7 +47,7 @@ impl InputFormat {
     /// The format of a table whose categories are stored by their index, and the bytes of an input. `None` if it has no such column, or
     /// is no table.
     pub fn indexed(input: &InputShape, encodings: &[Encoding]) -> Option<(InputFormat, u64)> {
-        let spans: Box<[Span]> = encodings.iter().map(Span::of).collect();
+        let spans: Box<[ColumnInputs]> = encodings.iter().map(ColumnInputs::of).collect();
         let width: usize = encodings.iter().filter_map(Encoding::width).sum();
         let bytes: usize = spans.iter().map(|span| span.bytes()).sum();
         let is_table = matches!(input, InputShape::Features(count) if *count as usize == width);
@@ -120,13 +122,13 @@ impl InputFormat {
     }
 }
 
-fn append_indexed(spans: &[Span], mut bytes: &[u8], values: &mut Vec<f32>) {
+fn append_indexed(spans: &[ColumnInputs], mut bytes: &[u8], values: &mut Vec<f32>) {
     for span in spans {
         let stored;
         (stored, bytes) = bytes.split_at(span.bytes());
         match *span {
-            Span::Floats(_) => values.extend(floats(stored)),
-            Span::OneHot(count) => {
+            ColumnInputs::Floats(_) => values.extend(floats(stored)),
+            ColumnInputs::OneHot(count) => {
                 let start = values.len();
                 values.resize(start + count, 0.0);
                 let number = stored.first_chunk().map_or(0, |b| u32::from_le_bytes(*b));

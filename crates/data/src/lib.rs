@@ -47,7 +47,7 @@ pub use blob::{Output, Sink};
 pub use block_reader::BlobPath;
 pub use changes::changes;
 pub use convert::{bytes_as_text, conversion_note};
-pub use derive::{RowSet, combine, replaced_rows, rows, superseded_rows};
+pub use derive::{RowIndices, combine, replaced_rows, rows, superseded_rows};
 pub use digest::source_digest;
 pub use error::{CellError, DataError, SkippedRow};
 pub use import::{Peek, Progress, import, peek, peek_with_progress, source_bytes, survey};
@@ -58,8 +58,8 @@ pub use options::ImportOptions;
 pub use order::{Order, shard_positions};
 pub use picture::is_encoded_image;
 pub use prepare::{
-    ColumnNetwork, Division, EncodedRows, FeatureJob, Fingerprints, ModelColumns, Part,
-    RequestEncoder, Step, feature_piece_keys, fingerprints, prepare, prepare_feature_piece,
+    ColumnNetwork, Division, EncodedRows, FeatureJob, Fingerprints, ModelColumns, PendingPart,
+    PrepareStep, RequestEncoder, feature_piece_keys, fingerprints, prepare, prepare_feature_piece,
     prepare_features, prepare_from_features,
 };
 pub use prepared::Prepared;

@@ -32,7 +32,7 @@ mod value_map;
 mod windows;
 mod write;
 
-pub use division::{Division, Part, Step};
+pub use division::{Division, PendingPart, PrepareStep};
 pub use embedded::ColumnNetwork;
 pub use features::{FeatureJob, feature_piece_keys, prepare_feature_piece, prepare_features};
 pub use file::EncodedRows;
@@ -112,7 +112,7 @@ pub fn prepare_from_features(
         ));
     }
     let mut out = OutputDir::open(out.into())?;
-    let job = Job {
+    let job = PrepareRequest {
         dataset,
         preparation,
         blob,
@@ -130,7 +130,7 @@ pub fn prepare_from_features(
 
 /// What to prepare, and where the files of the dataset are.
 #[derive(Clone, Copy)]
-struct Job<'a> {
+struct PrepareRequest<'a> {
     dataset: &'a DatasetManifest,
     preparation: &'a Preparation,
     blob: BlobPath<'a>,

@@ -18,12 +18,12 @@ pub struct Prepared {
     train: Rows,
     valid: Rows,
     test: Rows,
-    layout: Layout,
+    layout: RowLayout,
 }
 
 /// How the bytes of a row become a part of a batch.
 #[derive(Clone, Debug)]
-pub(crate) struct Layout {
+pub(crate) struct RowLayout {
     input: InputFormat,
     /// That of a batch without rows.
     target: Target,
@@ -52,7 +52,7 @@ impl Prepared {
     /// # Errors
     /// A file is missing or has another length than in the manifest, or the manifest contradicts itself.
     pub fn open(manifest: &PreparedManifest, blob: BlobPath<'_>) -> Result<Prepared, DataError> {
-        let layout = Layout::of(manifest)?;
+        let layout = RowLayout::of(manifest)?;
         let bytes = manifest.row_bytes.into();
         let test = manifest.test.as_ref();
         Ok(Prepared {
@@ -67,7 +67,7 @@ impl Prepared {
         self.train.count
     }
 
-    /// See [`Layout::batch_row_bytes`].
+    /// See [`RowLayout::batch_row_bytes`].
     pub(crate) fn batch_row_bytes(&self) -> u64 {
         self.layout.batch_row_bytes()
     }
@@ -121,10 +121,10 @@ impl Prepared {
     }
 }
 
-impl Layout {
+impl RowLayout {
     /// # Errors
     /// The manifest contradicts itself.
-    pub fn of(manifest: &PreparedManifest) -> Result<Layout, DataError> {
+    pub fn of(manifest: &PreparedManifest) -> Result<RowLayout, DataError> {
         let mut input = InputFormat::of(&manifest.input, &manifest.encodings);
         let (target, bytes) =
             layout(&manifest.input, &input, &manifest.output).ok_or_else(|| {
@@ -148,7 +148,7 @@ impl Layout {
             )));
         }
         let row_bytes = manifest.row_bytes as usize;
-        Ok(Layout {
+        Ok(RowLayout {
             input,
             target,
             has_weights: manifest.has_weights,
@@ -170,7 +170,7 @@ impl Layout {
         }
     }
 
-    /// Appends the row with this number to a batch from [`Layout::empty_batch`].
+    /// Appends the row with this number to a batch from [`RowLayout::empty_batch`].
     pub fn add_row(&self, batch: &mut Batch, row: u64, bytes: &[u8]) {
         batch.rows += 1;
         batch.marks += mark(row);

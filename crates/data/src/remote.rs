@@ -27,7 +27,7 @@ use crate::checksums::chunk_rows;
 use crate::error::DataError;
 use crate::loader::BatchRequest;
 use crate::order::Order;
-use crate::prepared::Layout;
+use crate::prepared::RowLayout;
 pub use file::CHUNKS_EXTENSION;
 use file::RemoteFile;
 use row_set::{RowSet, RowSetBuilder};
@@ -67,11 +67,11 @@ pub struct PieceLimits {
 /// The training, validation or test rows of prepared data.
 pub struct RemotePart {
     files: Vec<RemoteFile>,
-    layout: Layout,
+    layout: RowLayout,
     blobs: Arc<dyn BlobReader>,
     limits: PieceLimits,
     /// The pieces that streams have made, oldest first.
-    pieces: Mutex<Vec<Weak<Piece>>>,
+    pieces: Mutex<Vec<Weak<MappedRows>>>,
 }
 
 impl RemotePart {
@@ -110,7 +110,7 @@ impl RemotePart {
         }
         Ok(RemotePart {
             files,
-            layout: Layout::of(manifest)?,
+            layout: RowLayout::of(manifest)?,
             blobs,
             limits,
             pieces: Mutex::default(),
@@ -132,7 +132,7 @@ impl RemotePart {
         self.layout.row_bytes as u64
     }
 
-    /// See [`Layout::batch_row_bytes`].
+    /// See [`RowLayout::batch_row_bytes`].
     pub(crate) fn batch_row_bytes(&self) -> u64 {
         self.layout.batch_row_bytes()
     }
@@ -152,7 +152,7 @@ impl RemotePart {
         &self,
         rows: impl Iterator<Item = (u64, u64)> + Clone,
         window_rows: u64,
-        mut earlier: Vec<Arc<Piece>>,
+        mut earlier: Vec<Arc<MappedRows>>,
         pieces: &SyncSender<SentPiece>,
         is_dropped: &AtomicBool,
     ) -> Result<(), DataError> {
@@ -192,7 +192,7 @@ impl RemotePart {
                 without_disk = Some(first_window);
                 continue;
             }
-            let piece = Arc::new(Piece {
+            let piece = Arc::new(MappedRows {
                 rows: selected,
                 bytes: downloaded?,
             });
@@ -213,13 +213,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-struct Piece {
+struct MappedRows {
     rows: RowSet,
     /// Those of the rows, in ascending order.
     bytes: Mmap,
 }
 
-type SentPiece = Result<(Arc<Piece>, u64), DataError>;
+type SentPiece = Result<(Arc<MappedRows>, u64), DataError>;
 
 /// The rows of a request, each after the number of its window. Without an order, each chunk is a window.
 fn rows_of(
@@ -237,10 +237,10 @@ fn rows_of(
 
 /// The rows of a sequence of batches. A thread downloads the next piece while the current one is used.
 pub(crate) struct RowStream {
-    layout: Layout,
+    layout: RowLayout,
     order: Option<Order>,
     /// With the number of rows that are still to be taken from it.
-    current: Option<(Arc<Piece>, u64)>,
+    current: Option<(Arc<MappedRows>, u64)>,
     pieces: Receiver<SentPiece>,
     is_dropped: Arc<AtomicBool>,
 }
@@ -257,7 +257,7 @@ impl RowStream {
     ) -> io::Result<RowStream> {
         let chunk_rows = chunk_rows(part.row_bytes());
         let window_rows = order.map_or(chunk_rows, |order| order.window_rows());
-        let earlier: Vec<Arc<Piece>> = lock(&part.pieces)
+        let earlier: Vec<Arc<MappedRows>> = lock(&part.pieces)
             .iter()
             .filter_map(Weak::upgrade)
             .collect();

@@ -62,13 +62,13 @@ impl Moments {
 
 /// Counts how often each value appears, for the first [`DISTINCT_MAX`] distinct values. These counts are exact; further values are ignored.
 #[derive(Default)]
-struct Counts<K> {
+struct FrequencyTable<K> {
     counts: HashMap<K, u64, RandomState>,
     /// Whether there are more distinct values than are counted.
     overflowed: bool,
 }
 
-impl<K: std::hash::Hash + Eq> Counts<K> {
+impl<K: std::hash::Hash + Eq> FrequencyTable<K> {
     fn add<Q: std::hash::Hash + Eq + ?Sized>(&mut self, value: &Q, to_key: impl FnOnce() -> K)
     where
         K: std::borrow::Borrow<Q>,
@@ -110,8 +110,8 @@ impl<K: std::hash::Hash + Eq> Counts<K> {
 /// How often each value of a column appears. Pixels are not counted.
 #[derive(Default)]
 enum ValueCounts {
-    Numbers(Counts<u64>),
-    Texts(Counts<String>),
+    Numbers(FrequencyTable<u64>),
+    Texts(FrequencyTable<String>),
     #[default]
     Pixels,
 }
@@ -141,8 +141,10 @@ impl DatasetStatistics {
     pub fn new(plans: &[ColumnPlan]) -> DatasetStatistics {
         let columns = plans.iter().map(|plan| {
             let value_counts = match plan.kind {
-                ColumnKind::Numeric => ValueCounts::Numbers(Counts::default()),
-                ColumnKind::Categorical | ColumnKind::Text => ValueCounts::Texts(Counts::default()),
+                ColumnKind::Numeric => ValueCounts::Numbers(FrequencyTable::default()),
+                ColumnKind::Categorical | ColumnKind::Text => {
+                    ValueCounts::Texts(FrequencyTable::default())
+                }
                 ColumnKind::Image => ValueCounts::Pixels,
             };
             let statistics = ColumnStatistics {

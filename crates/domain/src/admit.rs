@@ -45,7 +45,7 @@ pub enum Stage {
 
 /// What is known about the rows of a spec.
 #[derive(Clone, Copy, Debug)]
-pub struct Data<'a> {
+pub struct KnownData<'a> {
     pub training: Table<'a>,
     /// The version of `data.valid`.
     pub valid: Option<&'a DatasetManifest>,
@@ -88,10 +88,10 @@ pub struct Notices {
     pub notes: Vec<String>,
 }
 
-impl<'a> Data<'a> {
+impl<'a> KnownData<'a> {
     /// The versions that a sweep trains and validates on.
-    pub fn of(training: &'a DatasetManifest, valid: Option<&'a DatasetManifest>) -> Data<'a> {
-        Data {
+    pub fn of(training: &'a DatasetManifest, valid: Option<&'a DatasetManifest>) -> KnownData<'a> {
+        KnownData {
             training: Table::Version(training),
             valid,
             awaits_join: false,
@@ -141,7 +141,7 @@ impl Workers {
 pub fn admit(
     spec: &Spec,
     stage: &Stage,
-    data: Option<Data<'_>>,
+    data: Option<KnownData<'_>>,
     workers: &Workers,
 ) -> Result<Admitted, Vec<Problem>> {
     let (mut problems, mut warnings) = judge(spec, data, workers);
@@ -203,7 +203,11 @@ pub fn own_warnings(spec: &Spec) -> Vec<String> {
 }
 
 /// The problems and the warnings of a spec.
-fn judge(spec: &Spec, data: Option<Data<'_>>, workers: &Workers) -> (Vec<Problem>, Vec<String>) {
+fn judge(
+    spec: &Spec,
+    data: Option<KnownData<'_>>,
+    workers: &Workers,
+) -> (Vec<Problem>, Vec<String>) {
     let mut warnings = own_warnings(spec);
     let mut problems = Vec::new();
     let Some(data) = data else {
@@ -245,7 +249,12 @@ fn judge(spec: &Spec, data: Option<Data<'_>>, workers: &Workers) -> (Vec<Problem
 }
 
 /// The notes for a spec as it was written. Those about the columns of `data.valid` come last, because there may be very many.
-fn notes_about(written: &Spec, completed: &Spec, data: Data<'_>, workers: &Workers) -> Vec<String> {
+fn notes_about(
+    written: &Spec,
+    completed: &Spec,
+    data: KnownData<'_>,
+    workers: &Workers,
+) -> Vec<String> {
     let (columns, rows) = data.statistics();
     let classes: Vec<_> = workers.classes.iter().map(String::as_str).collect();
     let mut notes: Vec<_> = precision_note(written, &classes).into_iter().collect();

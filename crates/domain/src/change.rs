@@ -20,7 +20,7 @@ const EDIT_CHARS_MAX: usize = 2_000;
 
 /// A part of a change.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
+pub enum ChangeStep {
     /// Settings by their paths, as in `--set`.
     Edit(Vec<(String, String)>),
     Sweep(SweepAction),
@@ -40,7 +40,7 @@ pub enum Step {
 
 /// How to begin a change.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Plan {
+pub struct ChangePlan {
     /// The command of the first step; `None` for an edit that changes nothing. The others are planned anew when it is applied.
     pub command: Option<Command>,
     /// If the first step is an edit: one line for each changed setting.
@@ -72,16 +72,16 @@ pub enum PlanError {
 pub fn plan(
     mut cluster: Cluster,
     id: SweepId,
-    steps: &[Step],
+    steps: &[ChangeStep],
     at: WallMs,
-) -> Result<Plan, PlanError> {
+) -> Result<ChangePlan, PlanError> {
     let stored = Arc::clone(&find(&cluster, id)?.spec);
-    let mut first: Option<Plan> = None;
+    let mut first: Option<ChangePlan> = None;
     for step in steps {
         let mut planned = plan_step(&cluster, id, &stored, step, at)?;
         planned.specs.retain(|(old, new)| **old != *new);
         if let Some(command) = planned.command.clone().filter(|_| steps.len() > 1) {
-            let is_edit = matches!(step, Step::Edit(_));
+            let is_edit = matches!(step, ChangeStep::Edit(_));
             let tried = try_command(&mut cluster, command);
             tried.map_err(|refusal| PlanError::Refused { refusal, is_edit })?;
         }
@@ -119,9 +119,9 @@ fn plan_step(
     cluster: &Cluster,
     id: SweepId,
     stored: &Arc<Spec>,
-    step: &Step,
+    step: &ChangeStep,
     at: WallMs,
-) -> Result<Plan, PlanError> {
+) -> Result<ChangePlan, PlanError> {
     let sweep = find(cluster, id)?;
     let parameters_of = |number| sweep.trial(number).map(|trial| trial.parameters.clone());
     // Invalid parameters give no specs. The command refuses them for a fork, and a stored trial has not brought them.
@@ -129,9 +129,9 @@ fn plan_step(
         let old = stored.with_parameters(old).ok()?;
         Some((Arc::new(old), sweep.spec.with_parameters(new).ok()?))
     };
-    let mut plan = Plan::default();
+    let mut plan = ChangePlan::default();
     plan.command = match step {
-        Step::Edit(settings) => {
+        ChangeStep::Edit(settings) => {
             let edit = plan_edit(sweep, settings).map_err(PlanError::Invalid)?;
             let edited = Spec::from_canonical(&edit.spec).ok();
             plan.specs.extend(edited.map(|new| (stored.clone(), new)));
@@ -140,7 +140,7 @@ fn plan_step(
             let what = what.chars().take(EDIT_CHARS_MAX).collect();
             (!edit.changes.is_empty()).then(|| edit.command(id, what, at))
         }
-        Step::Sweep(action) => {
+        ChangeStep::Sweep(action) => {
             let action = match action {
                 // A failed sweep continues with its current limits.
                 SweepAction::Resume if sweep.state == SweepState::Failed => SweepAction::Extend {
@@ -155,7 +155,7 @@ fn plan_step(
             let sweep = id;
             Some(Command::ControlSweep { sweep, action, at })
         }
-        Step::Trial { number, action } => {
+        ChangeStep::Trial { number, action } => {
             let trial = sweep.id_of(*number);
             let action = cluster.action_on_trial(trial, *action);
             let mut specs = parameters_of(*number).and_then(|own| trial_specs(&own, &own));
@@ -165,7 +165,7 @@ fn plan_step(
             plan.specs.extend(specs);
             Some(Command::ControlTrial { trial, action, at })
         }
-        Step::Fork {
+        ChangeStep::Fork {
             request,
             parent,
             step,

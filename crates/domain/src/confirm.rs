@@ -36,7 +36,7 @@ pub struct Candidate {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Comparison {
+pub struct CandidateComparison {
     /// Best first. Those that were dropped, or failed with most seeds, come last.
     pub candidates: Vec<Candidate>,
     /// The repeats of the next round: the number of a candidate, and the index of a seed. Empty if the comparison is complete.
@@ -45,7 +45,7 @@ pub struct Comparison {
     pub is_tie: bool,
 }
 
-impl Comparison {
+impl CandidateComparison {
     /// The mean and the number of the winner, once the comparison is complete.
     pub fn winner(&self) -> Option<(f64, u32)> {
         let first = self
@@ -88,7 +88,7 @@ impl Candidate {
 }
 
 /// Goes through the rounds for which all results are there. `seeds`: the number of seeds for a candidate that is not dropped.
-pub fn compare(goal: Goal, runs: &[Runs], seeds: usize) -> Comparison {
+pub fn compare(goal: Goal, runs: &[Runs], seeds: usize) -> CandidateComparison {
     let candidate = |runs: &Runs| Candidate {
         number: runs.number,
         values: Vec::new(),
@@ -127,7 +127,7 @@ pub fn compare(goal: Goal, runs: &[Runs], seeds: usize) -> Comparison {
         }
         _ => false,
     };
-    Comparison {
+    CandidateComparison {
         candidates,
         missing,
         is_tie,
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     /// NaN stands for a failed repeat.
-    fn comparison(values: &[&[f64]], seeds: usize) -> Comparison {
+    fn comparison(values: &[&[f64]], seeds: usize) -> CandidateComparison {
         let runs = |(number, values): (u32, &&[f64])| Runs {
             number,
             values: values.iter().map(|v| (!v.is_nan()).then_some(*v)).collect(),

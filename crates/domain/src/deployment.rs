@@ -54,7 +54,7 @@ pub struct Announced {
 
 /// What a server does, from the least to the most useful.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
+pub enum ServerPhase {
     /// It was told to end, and still has its slots.
     Stopping,
     /// It has no slot.
@@ -68,7 +68,7 @@ pub enum Phase {
 pub struct Server {
     pub trial: TrialId,
     pub slot: Option<SlotId>,
-    pub phase: Phase,
+    pub phase: ServerPhase,
     /// It has the wanted settings, and is not stopping.
     pub is_new: bool,
     /// A new server finds no free slot, and would get those of this one.
@@ -76,7 +76,7 @@ pub struct Server {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum DeploymentStep {
     Start,
     Stop(TrialId),
 }
@@ -85,10 +85,15 @@ pub enum Step {
 ///
 /// A start never leads to more than `replicas + 1` servers. A ready server is only stopped if `replicas` others are ready, or one fewer if
 /// it is in the way. `may_stop` is false while the phases are uncertain.
-pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<Step> {
-    let in_use = servers.iter().filter(|s| s.phase != Phase::Stopping);
+pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<DeploymentStep> {
+    let in_use = servers.iter().filter(|s| s.phase != ServerPhase::Stopping);
     let (new, old): (Vec<Server>, Vec<Server>) = in_use.partition(|s| s.is_new);
-    let ready = |servers: &[Server]| servers.iter().filter(|s| s.phase == Phase::Ready).count();
+    let ready = |servers: &[Server]| {
+        servers
+            .iter()
+            .filter(|s| s.phase == ServerPhase::Ready)
+            .count()
+    };
     let usefulness = |s: &&Server| {
         let worker = |server: &Server| server.slot.map(|slot| slot.worker);
         let beside = new.iter().filter(|n| worker(n) == worker(s)).count() as i64;
@@ -106,14 +111,16 @@ pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<Ste
     } else if new.len() + old.len() == servers.len() {
         let in_the_way = old.iter().filter(|s| s.is_in_the_way);
         in_the_way.min_by_key(usefulness).filter(|s| match s.phase {
-            Phase::Ready => ready(&old) + ready(&new) >= replicas,
+            ServerPhase::Ready => ready(&old) + ready(&new) >= replicas,
             _ => usable >= replicas,
         })
     } else {
         None // the slots of a server are about to become free
     };
-    let stop = victim.filter(|_| may_stop).map(|s| Step::Stop(s.trial));
-    stop.or((new.len() < replicas && servers.len() <= replicas).then_some(Step::Start))
+    let stop = victim
+        .filter(|_| may_stop)
+        .map(|s| DeploymentStep::Stop(s.trial));
+    stop.or((new.len() < replicas && servers.len() <= replicas).then_some(DeploymentStep::Start))
 }
 
 /// How far a deployment is from what is wanted. Part of its document.
@@ -151,10 +158,10 @@ mod tests {
                 slot: Slot(number as u16),
             }),
             phase: match &word[1..2] {
-                "r" => Phase::Ready,
-                "s" => Phase::Starting,
-                "w" => Phase::Waiting,
-                _ => Phase::Stopping,
+                "r" => ServerPhase::Ready,
+                "s" => ServerPhase::Starting,
+                "w" => ServerPhase::Waiting,
+                _ => ServerPhase::Stopping,
             },
             is_new: word.starts_with('n'),
             is_in_the_way: word.starts_with('b'),
@@ -162,12 +169,12 @@ mod tests {
         let servers: Vec<Server> = servers.split_whitespace().zip(0..).map(server).collect();
         let found = match decide(replicas, &servers, true) {
             None => "wait".to_owned(),
-            Some(Step::Start) => "start".to_owned(),
-            Some(Step::Stop(trial)) => format!("stop {}", trial.number),
+            Some(DeploymentStep::Start) => "start".to_owned(),
+            Some(DeploymentStep::Stop(trial)) => format!("stop {}", trial.number),
         };
         assert_eq!(found, expected);
         let uncertain = decide(replicas, &servers, false);
-        assert!(!matches!(uncertain, Some(Step::Stop(_))));
+        assert!(!matches!(uncertain, Some(DeploymentStep::Stop(_))));
     }
 
     #[test]

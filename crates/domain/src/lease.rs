@@ -79,14 +79,14 @@ pub enum LeaseAnswer {
 
 /// What the replicated state says about a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Demand {
+pub struct LeaseDemand {
     pub is_prepared: bool,
     /// Whether several workers have attempts on the dataset.
     pub has_several: bool,
 }
 
-impl Demand {
-    pub fn of(cluster: &Cluster, key: Digest, dataset: Digest) -> Demand {
+impl LeaseDemand {
+    pub fn of(cluster: &Cluster, key: Digest, dataset: Digest) -> LeaseDemand {
         let uses_dataset = |sweep| {
             let sweep = cluster.sweep(sweep);
             sweep.is_some_and(|sweep| sweep.dataset == Some(dataset))
@@ -95,7 +95,7 @@ impl Demand {
             let mut attempts = worker.attempts();
             attempts.any(|(_, id)| uses_dataset(id.trial.sweep))
         });
-        Demand {
+        LeaseDemand {
             is_prepared: cluster.library().prepared(key).is_some(),
             has_several: workers.nth(1).is_some(),
         }
@@ -161,7 +161,7 @@ impl Leases {
     pub fn handle(
         &mut self,
         now: Now,
-        demand: Demand,
+        demand: LeaseDemand,
         request: LeaseRequest,
     ) -> Result<LeaseReply, LeaseError> {
         self.0
@@ -196,7 +196,7 @@ impl Work {
     fn handle(
         &mut self,
         now: Now,
-        demand: Demand,
+        demand: LeaseDemand,
         request: LeaseRequest,
     ) -> Result<LeaseReply, LeaseError> {
         let holder = request.holder;

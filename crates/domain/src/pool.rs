@@ -39,9 +39,9 @@ pub struct PoolSettings {
 
 /// Waiting trials and present workers.
 #[derive(Clone, Debug, Default)]
-pub struct Situation {
+pub struct PoolSituation {
     /// In the order in which sweeps get slots.
-    pub demands: Vec<Demand>,
+    pub demands: Vec<SweepDemand>,
     pub machines: Vec<Machine>,
     /// The jobs whose workers were lost, and may come back.
     pub lost_jobs: BTreeSet<String>,
@@ -49,7 +49,7 @@ pub struct Situation {
 
 /// What a sweep could start.
 #[derive(Clone, Debug)]
-pub struct Demand {
+pub struct SweepDemand {
     pub sweep: String,
     pub spec: Arc<Spec>,
     /// Of all its trials together.
@@ -142,7 +142,7 @@ impl JobState {
 
 /// The result of [`Pools::decide`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Decision {
+pub struct PoolDecision {
     /// Each with the position of its pool.
     pub requests: Vec<(usize, Request)>,
     /// Workers that wait for the other members of a group. They get [`Order::Stay`](crate::order::Order::Stay).
@@ -195,7 +195,7 @@ impl Pools {
     }
 
     /// Decides what to ask for and what to give back. Call this regularly. Never blocks and reads no clock.
-    pub fn decide(&mut self, now: Now, situation: &Situation) -> Decision {
+    pub fn decide(&mut self, now: Now, situation: &PoolSituation) -> PoolDecision {
         let machines = situation.machines.iter();
         let by_job = machines.filter_map(|machine| Some((machine.job()?, machine)));
         let by_job: BTreeMap<&str, &Machine> = by_job.collect();
@@ -214,7 +214,7 @@ impl Pools {
             let of_pool = pool.act(now, wanted, new_name);
             requests.extend(of_pool.into_iter().map(|request| (index, request)));
         }
-        Decision {
+        PoolDecision {
             requests,
             keep: plan.keep,
         }

@@ -1,6 +1,6 @@
 //! The record of a retraining: how far a deployment has got with replacing its model. [`decide`] says what the leader does next.
 //!
-//! Work that needs rows or weights is a [`Job`], which runs on a worker as a trial and sends a [`JobResult`].
+//! Work that needs rows or weights is a [`RetrainingTask`], which runs on a worker as a trial and sends a [`JobResult`].
 
 mod decide;
 #[cfg(test)]
@@ -9,7 +9,9 @@ mod tests;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::decide::{Rollout, RolloutSettings, Situation, Step, decide, remove_job};
+pub use self::decide::{
+    DeploymentSituation, RetrainingStep, Rollout, RolloutSettings, decide, remove_job,
+};
 use crate::id::Digest;
 use crate::search::Goal;
 use crate::spec::Spec;
@@ -39,7 +41,7 @@ pub enum State {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Job {
+pub enum RetrainingTask {
     /// Chooses the rows and columns, and holds out rows for the comparison.
     Choose,
     /// Evaluates the served and the new model on these rows.
@@ -240,11 +242,11 @@ impl Retraining {
     }
 
     /// The job for whose result it waits.
-    pub fn job(&self) -> Option<Job> {
+    pub fn job(&self) -> Option<RetrainingTask> {
         match self.state {
-            State::Wanted => Some(Job::Choose),
-            State::Judging => Some(Job::Judge),
-            State::Packaging => Some(Job::Package),
+            State::Wanted => Some(RetrainingTask::Choose),
+            State::Judging => Some(RetrainingTask::Judge),
+            State::Packaging => Some(RetrainingTask::Package),
             _ => None,
         }
     }
@@ -270,7 +272,7 @@ impl Retraining {
         match (self.job()?, result) {
             (_, JobResult::Failed(reason)) => return Some(self.end(reason, time)),
             (
-                Job::Choose,
+                RetrainingTask::Choose,
                 JobResult::Chosen {
                     data,
                     not_compared,
@@ -282,13 +284,13 @@ impl Retraining {
                 next.not_compared = not_compared;
                 next.next = Some(search);
             }
-            (Job::Judge, JobResult::Judged { comparison, refit }) => {
+            (RetrainingTask::Judge, JobResult::Judged { comparison, refit }) => {
                 next.state = State::Judged;
                 next.next = Some(refit);
                 next.not_compared = comparison.as_ref().err().cloned();
                 next.comparison = comparison.ok();
             }
-            (Job::Package, JobResult::Packaged(package)) => {
+            (RetrainingTask::Package, JobResult::Packaged(package)) => {
                 next.other_classes.clone_from(&package.other_classes);
                 next.state = State::Packaged;
                 next.package = Some(package);

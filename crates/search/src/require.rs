@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub use problem::{RequireError, RequireProblem};
 
 use crate::{Assignment, Space};
-use parse::{Kind, Node};
+use parse::{ExpressionNode, Kind};
 
 /// Maximum number of expressions of a search.
 pub const REQUIREMENTS_MAX: usize = 64;
@@ -31,7 +31,7 @@ pub const REQUIREMENTS_MAX: usize = 64;
 #[serde(try_from = "String", into = "String")]
 pub struct Requirement {
     text: String,
-    root: Node,
+    root: ExpressionNode,
 }
 
 /// All requirements of a search.

@@ -46,7 +46,7 @@ use self::versions::Versions;
 
 pub use self::batches::BatchLimits;
 pub use self::monitor::compares_requests;
-pub use self::start::{Listening, Registry, Settings};
+pub use self::start::{Listening, Registry, ServerSettings};
 pub use self::stop::{DRAIN_TIME, Ending, FINISH_TIMEOUT, HEALTH_TIMEOUT, check_health};
 
 /// Maximum size of a request.

@@ -30,7 +30,7 @@ use bonfire_search::Goal;
 use crate::queue::Queue;
 use crate::table::{Column, Columns, Table, TableProblem};
 use trainer::Trainer;
-use worker::Worker;
+use worker::TableWorker;
 
 pub use document::{BestAt, SimDocument};
 
@@ -73,7 +73,7 @@ pub enum FleetError {
 
 /// `index`: the position of the worker in [`TableFleet::workers`].
 #[derive(Debug)]
-enum Event {
+enum FleetEvent {
     /// A run reaches the next unit that it reports.
     Reach {
         index: usize,
@@ -102,12 +102,12 @@ pub struct TableFleet {
     /// Digest of the submitted spec.
     spec_digest: Digest,
     config: LeaderConfig,
-    queue: Queue<Event>,
+    queue: Queue<FleetEvent>,
     cluster: Cluster,
     log_index: u64,
     leader: Leader,
     suggester: Suggester,
-    workers: Vec<Worker>,
+    workers: Vec<TableWorker>,
     /// The position of each live worker in `workers`.
     positions: BTreeMap<WorkerId, usize>,
     next_worker: u64,
@@ -184,7 +184,7 @@ impl TableFleet {
             best_over_time: Vec::new(),
         };
         for index in 0..setting.workers.clamp(1, WORKERS_MAX) as usize {
-            fleet.workers.push(Worker::new(setting.seed, index));
+            fleet.workers.push(TableWorker::new(setting.seed, index));
             fleet.join(index);
             fleet.deliver_all();
         }
@@ -249,14 +249,14 @@ impl TableFleet {
         self.deliver_all();
     }
 
-    fn handle_event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: FleetEvent) {
         match event {
-            Event::Reach { index, run_id } => self.reach(index, run_id),
-            Event::Overrun { index, run_id } => self.overrun(index, run_id),
-            Event::Crash { index } => self.crash(index),
-            Event::Return { index } => self.join(index),
-            Event::Tick => self.inbox.push_back(Input::Tick),
-            Event::TimeLimit => self.check_time_limit(),
+            FleetEvent::Reach { index, run_id } => self.reach(index, run_id),
+            FleetEvent::Overrun { index, run_id } => self.overrun(index, run_id),
+            FleetEvent::Crash { index } => self.crash(index),
+            FleetEvent::Return { index } => self.join(index),
+            FleetEvent::Tick => self.inbox.push_back(Input::Tick),
+            FleetEvent::TimeLimit => self.check_time_limit(),
         }
     }
 
@@ -363,7 +363,7 @@ impl TableFleet {
                 // The leader waits this long before it starts the trial again.
                 let doubled = self.config.backoff_ms << (tries - 1).min(16);
                 let wait = doubled.min(self.config.backoff_ms_max);
-                self.queue.after(wait, Event::Tick);
+                self.queue.after(wait, FleetEvent::Tick);
             }
             _ => {}
         }
@@ -390,10 +390,12 @@ impl TableFleet {
                         let ends_ms = ends.into_iter().flatten().min();
                         match self.trainer.begin(&order, run_id, began_ms, ends_ms) {
                             Ok(run) => {
-                                self.queue.at(run.next_ms(), Event::Reach { index, run_id });
+                                self.queue
+                                    .at(run.next_ms(), FleetEvent::Reach { index, run_id });
                                 self.workers[index].run = Some(run);
                                 if let Some(limit) = limit {
-                                    self.queue.after(limit.0, Event::Overrun { index, run_id });
+                                    self.queue
+                                        .after(limit.0, FleetEvent::Overrun { index, run_id });
                                 }
                             }
                             Err(event) => inputs.push_back(report(event)),
@@ -430,7 +432,8 @@ impl TableFleet {
         };
         let (events, continues) = self.trainer.reach(run, wall);
         if continues {
-            self.queue.at(run.next_ms(), Event::Reach { index, run_id });
+            self.queue
+                .at(run.next_ms(), FleetEvent::Reach { index, run_id });
         } else {
             self.end_run(index);
         }
@@ -463,7 +466,7 @@ impl TableFleet {
         if let Some(mean_ms) = self.setting.mtbf_ms {
             let after = self.workers[index].draw_failure(mean_ms);
             self.workers[index].fails_ms = Some(self.queue.now().saturating_add(after));
-            self.queue.after(after, Event::Crash { index });
+            self.queue.after(after, FleetEvent::Crash { index });
         }
         let ready = executor(ExecutorEvent::Ready);
         self.step_session(index, vec![ready, SessionInput::Connected]);
@@ -483,8 +486,8 @@ impl TableFleet {
         self.positions.remove(&worker);
         self.inbox.push_back(Input::Disconnected { worker });
         self.queue
-            .after(self.config.timeouts.closed_ms, Event::Tick);
-        self.queue.after(RETURN_MS, Event::Return { index });
+            .after(self.config.timeouts.closed_ms, FleetEvent::Tick);
+        self.queue.after(RETURN_MS, FleetEvent::Return { index });
     }
 }
 

@@ -52,7 +52,7 @@ pub struct LabRun {
     pub is_interrupted: bool,
 }
 
-enum Event {
+enum LabEvent {
     Submit(usize),
     /// An attempt has done its work up to this second of it.
     Reach(AttemptId, u64),
@@ -60,7 +60,7 @@ enum Event {
 
 struct Lab<'a> {
     jobs: &'a [LabJob],
-    queue: Queue<Event>,
+    queue: Queue<LabEvent>,
     coordinator: Coordinator,
     /// The number of the next event of each machine.
     sequences: Vec<u64>,
@@ -91,12 +91,12 @@ pub fn run_lab(jobs: &[LabJob], machines: u64, interrupts: bool, end_s: u64) -> 
     lab.settle();
     for (index, job) in jobs.iter().enumerate() {
         let at_ms = job.submit_s.saturating_mul(1_000);
-        lab.queue.at(at_ms, Event::Submit(index));
+        lab.queue.at(at_ms, LabEvent::Submit(index));
     }
     while let Some(event) = lab.queue.pop().filter(|_| lab.now_s() <= end_s) {
         match event {
-            Event::Submit(index) => lab.submit(index),
-            Event::Reach(id, work_s) => lab.reach(id, work_s),
+            LabEvent::Submit(index) => lab.submit(index),
+            LabEvent::Reach(id, work_s) => lab.reach(id, work_s),
         }
         lab.settle();
     }
@@ -201,7 +201,7 @@ impl Lab<'_> {
             every_s => target_s.min(done_s + every_s),
         };
         let after_s = pause_s + next_s.saturating_sub(done_s);
-        let event = Event::Reach(id, next_s);
+        let event = LabEvent::Reach(id, next_s);
         self.queue.after(after_s.saturating_mul(1_000), event);
     }
 

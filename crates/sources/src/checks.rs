@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bonfire_client::dataset::sql::{self, Sql, Uses, quoted};
 use bonfire_client::{Error, text};
-use bonfire_data::{BlobPath, RowSet};
+use bonfire_data::{BlobPath, RowIndices};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use serde::{Deserialize, Serialize};
 
@@ -133,9 +133,9 @@ pub fn run(
     rows: &DatasetManifest,
     blob: BlobPath<'_>,
     folder: &Path,
-) -> Result<(Vec<CheckResult>, RowSet), Error> {
+) -> Result<(Vec<CheckResult>, RowIndices), Error> {
     let mut results = Vec::new();
-    let mut quarantine = RowSet::new();
+    let mut quarantine = RowIndices::new();
     if checks.is_empty() {
         return Ok((results, quarantine));
     }
@@ -161,7 +161,7 @@ pub fn run(
     for (check, uses) in selected {
         let (checked, rows) = match scope {
             Scope::EachRow => each_row(&sql, check, &uses)?,
-            Scope::AllRows => (all_rows(&sql, check)?, RowSet::new()),
+            Scope::AllRows => (all_rows(&sql, check)?, RowIndices::new()),
         };
         results.push(checked);
         if check.otherwise == Otherwise::Quarantine {
@@ -203,7 +203,7 @@ fn scope_of(sql: &mut Sql, check: &Check) -> Result<(Scope, Uses), String> {
     Ok((Scope::AllRows, uses))
 }
 
-fn each_row(sql: &Sql, check: &Check, uses: &Uses) -> Result<(CheckResult, RowSet), Error> {
+fn each_row(sql: &Sql, check: &Check, uses: &Uses) -> Result<(CheckResult, RowIndices), Error> {
     let columns = uses.get(ROWS).into_iter().flatten();
     let columns: Vec<&String> = columns.collect();
     let names: String = columns
@@ -218,7 +218,7 @@ fn each_row(sql: &Sql, check: &Check, uses: &Uses) -> Result<(CheckResult, RowSe
     let failed = |e: rusqlite::Error| invalid(check, &e);
     let mut statement = sql.connection().prepare(&text).map_err(failed)?;
     let mut found = statement.query([]).map_err(failed)?;
-    let mut rows = RowSet::new();
+    let mut rows = RowIndices::new();
     let mut first = BTreeMap::new();
     while let Some(row) = found.next().map_err(failed)? {
         if rows.is_empty() {
@@ -303,7 +303,7 @@ mod tests {
         let text = r#"[{ "sql": "age < 120", "otherwise": "quarantine" }]"#;
         let checks: Vec<Check> = serde_json::from_str(text).unwrap();
         let (_, quarantined) = run(&checks, Scope::EachRow, &rows, &blob, folder).unwrap();
-        assert_eq!(quarantined, RowSet::from([1]));
+        assert_eq!(quarantined, RowIndices::from([1]));
     }
 
     #[test]
@@ -322,7 +322,7 @@ mod tests {
         let (each, quarantined) = run(&checks, Scope::EachRow, &rows, &blob, folder).unwrap();
         assert_eq!(each.iter().map(|c| c.failed).collect::<Vec<_>>(), [1, 2]);
         assert_eq!(each[0].first["age"], "130");
-        assert_eq!(quarantined, RowSet::from([2, 3]));
+        assert_eq!(quarantined, RowIndices::from([2, 3]));
         let (all, _) = run(&checks, Scope::AllRows, &rows, &blob, folder).unwrap();
         assert_eq!((all.len(), all[0].failed), (1, 1));
         for invalid in ["agee > 1", "1; drop table rows", "age >"] {

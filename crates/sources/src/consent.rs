@@ -40,12 +40,12 @@ pub enum Consent {
 
 /// The settings of a source that decide what is read or sent. Users see and accept all of them together.
 #[derive(PartialEq)]
-struct Settings(BTreeMap<String, Value>);
+struct ConsentSettings(BTreeMap<String, Value>);
 
-impl Settings {
+impl ConsentSettings {
     /// Only leaves out what is known to be harmless, so that new settings count. Types do count: images are read from the files that a
     /// column names.
-    fn of(source: &DatasetSource) -> Result<Settings, Error> {
+    fn of(source: &DatasetSource) -> Result<ConsentSettings, Error> {
         let folder = || PathBuf::from(&*source.working_folder().to_string_lossy());
         let read = DatasetSource {
             folder: (!source.remote.command.is_empty()).then(folder),
@@ -58,7 +58,7 @@ impl Settings {
             ..source.clone()
         };
         let settings = serde_json::to_value(read).and_then(serde_json::from_value);
-        let mut settings = Settings(settings.map_err(|e| Error::failed(e.to_string()))?);
+        let mut settings = ConsentSettings(settings.map_err(|e| Error::failed(e.to_string()))?);
         settings.0.retain(|_, value| *value != json!({}));
         Ok(settings)
     }
@@ -125,14 +125,15 @@ pub async fn check(client: &Client, update: &Update<'_>, stored: Value) -> Resul
         let error = text::visible(&error.to_string());
         Error::failed(format!("the source of {name} cannot be read: {error}"))
     })?;
-    let settings = Settings::of(&source)?;
+    let settings = ConsentSettings::of(&source)?;
     let (record, unchanged) = ask_fleet(client, name).await?;
     let known = Known {
         digest: settings.digest(),
         has_command: !source.remote.command.is_empty(),
         used: record.used(),
         shown: record.shown(),
-        is_unchanged: unchanged.is_some_and(|old| Settings::of(&old).is_ok_and(|s| s == settings)),
+        is_unchanged: unchanged
+            .is_some_and(|old| ConsentSettings::of(&old).is_ok_and(|s| s == settings)),
         has_run_command: record::has_run_command(name, &source),
     };
     if known.is_accepted(update.accept, update.run_command) {
@@ -183,7 +184,7 @@ fn refusal(update: &Update<'_>, known: &Known) -> Error {
 /// The fleet does not answer.
 pub async fn remember(client: &Client, name: &str, source: &DatasetSource) -> Result<(), Error> {
     let (record, _) = ask_fleet(client, name).await?;
-    record.set_used(&Settings::of(source)?.digest());
+    record.set_used(&ConsentSettings::of(source)?.digest());
     Ok(())
 }
 
@@ -207,8 +208,8 @@ async fn ask_fleet(client: &Client, name: &str) -> Result<(Record, Option<Datase
 mod tests {
     use super::*;
 
-    fn settings(stored: Value) -> Settings {
-        Settings::of(&serde_json::from_value(stored).unwrap()).unwrap()
+    fn settings(stored: Value) -> ConsentSettings {
+        ConsentSettings::of(&serde_json::from_value(stored).unwrap()).unwrap()
     }
 
     #[test]

@@ -2,7 +2,9 @@
 
 use bonfire_client::Error;
 use bonfire_client::dataset::{files, import};
-use bonfire_data::{Cell, DataError, ImportOptions, RowSet, TableWriter, combine, replaced_rows};
+use bonfire_data::{
+    Cell, DataError, ImportOptions, RowIndices, TableWriter, combine, replaced_rows,
+};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::DatasetManifest;
 
@@ -27,7 +29,7 @@ impl Ingestion<'_> {
             return Ok(rows);
         };
         let blob = |digest: &Digest| files::path(self.folder, digest);
-        let deleted: RowSet = replaced_rows(&rows, &deleted, &self.source.key, &blob)?;
+        let deleted: RowIndices = replaced_rows(&rows, &deleted, &self.source.key, &blob)?;
         Ok(match deleted.len() as u64 {
             0 => rows,
             count if count == rows.rows => import::without_rows(&rows),

@@ -7,7 +7,7 @@ use std::path::Path;
 use bonfire_client::dataset::files;
 use bonfire_client::dataset::import::{self, Import, Unreadable};
 use bonfire_client::{Client, Error, documents, text};
-use bonfire_data::{ImportOptions, RowSet};
+use bonfire_data::{ImportOptions, RowIndices};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::spec::ColumnKind;
@@ -136,7 +136,7 @@ impl Ingestion<'_> {
         let before = documents::manifest(&self.client.fleet, before).await?;
         files::fetch(self.client, &before, self.folder).await?;
         let blob = |digest: &Digest| files::path(self.folder, digest);
-        let none = RowSet::new();
+        let none = RowIndices::new();
         let all = bonfire_data::combine(&[(&before, &none), (new, &none)], &blob, self.folder)?;
         Ok(Some(all))
     }

@@ -2,7 +2,7 @@
 
 use bonfire_client::dataset::files;
 use bonfire_client::{Error, Reporter, text};
-use bonfire_data::{RowSet, combine, replaced_rows, superseded_rows};
+use bonfire_data::{RowIndices, combine, replaced_rows, superseded_rows};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{Column, DatasetManifest};
 
@@ -40,12 +40,12 @@ impl Ingestion<'_> {
         let blob = |digest: &Digest| files::path(folder, digest);
         let find_replaced = |old: &DatasetManifest, new: &DatasetManifest| {
             if key.is_empty() {
-                Ok(RowSet::new())
+                Ok(RowIndices::new())
             } else {
                 replaced_rows(old, new, key, &blob)
             }
         };
-        let none = RowSet::new();
+        let none = RowIndices::new();
         // A stream has a message for each change of a row. Only the newest counts.
         if let Some(rows) = new_rows.as_ref().filter(|_| self.source.remote.is_stream())
             && !key.is_empty()
@@ -94,7 +94,7 @@ impl Ingestion<'_> {
         let quarantine = if failed_rows.is_empty() {
             None
         } else {
-            let good: RowSet = (0..to_check.rows)
+            let good: RowIndices = (0..to_check.rows)
                 .filter(|row| !failed_rows.contains(row))
                 .collect();
             Some(combine(&[(&to_check, &good)], &blob, folder)?)

@@ -18,7 +18,7 @@ use crate::dataset::Column;
 use crate::glob::escape;
 use crate::spec::{ColumnKind, Problem, Reading, Task, check};
 use crate::validate::{Rows, beside, not_used, own_columns, square_shape, validate};
-use choose::{Choice, Input, choose, has_other_language};
+use choose::{Choice, ChosenInput, choose, has_other_language};
 pub use text::quoted;
 use text::{comment, name_of};
 
@@ -33,7 +33,7 @@ pub const MULTILINGUAL_NETWORK: &str =
 
 /// A table for which a spec is created.
 #[derive(Clone, Copy, Debug)]
-pub struct Table<'a> {
+pub struct DataTable<'a> {
     /// Name of the dataset in the spec.
     pub dataset: &'a str,
     /// The same for separate validation rows, if there are any.
@@ -77,7 +77,7 @@ pub enum DraftError {
 ///
 /// # Errors
 /// The table or the label is unsuitable.
-pub fn draft(table: &Table<'_>, label: Option<&str>) -> Result<Draft, DraftError> {
+pub fn draft(table: &DataTable<'_>, label: Option<&str>) -> Result<Draft, DraftError> {
     let choice = choose(table, label)?;
     let first_message = |problems: Vec<Problem>| {
         let problem = problems.into_iter().next();
@@ -89,7 +89,8 @@ pub fn draft(table: &Table<'_>, label: Option<&str>) -> Result<Draft, DraftError
         validate(&spec, table.columns, table.rows).map_err(first_message)?;
         Ok(text)
     };
-    let has_pixels = matches!(choice.input, Input::Image(column) if !column.has_encoded_images());
+    let has_pixels =
+        matches!(choice.input, ChosenInput::Image(column) if !column.has_encoded_images());
     let batch = networks::batch(table.rows_expected, |batch| {
         !has_pixels || valid_text(batch).is_ok()
     });
@@ -102,8 +103,8 @@ pub fn draft(table: &Table<'_>, label: Option<&str>) -> Result<Draft, DraftError
     })
 }
 
-fn notes(table: &Table<'_>, choice: &Choice<'_>) -> Vec<String> {
-    let (Input::Image(input) | Input::Text(input)) = choice.input else {
+fn notes(table: &DataTable<'_>, choice: &Choice<'_>) -> Vec<String> {
+    let (ChosenInput::Image(input) | ChosenInput::Text(input)) = choice.input else {
         let dropped = choice.dropped.iter();
         return not_used(dropped.map(|(column, why)| (column.name.as_str(), why.clone())));
     };
@@ -114,7 +115,7 @@ fn notes(table: &Table<'_>, choice: &Choice<'_>) -> Vec<String> {
 }
 
 /// - `batch`: the batch size of a network.
-fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
+fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
     let name = name_of(table.title);
     let mut out = format!(
         "# Written by `bonfire init`. Change what you like, then start it:\n#\n#   bonfire run {name}.yaml\n#\n\
@@ -152,8 +153,8 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
         ));
     }
     match &choice.input {
-        Input::Table => {}
-        Input::Mixed(columns) => {
+        ChosenInput::Table => {}
+        ChosenInput::Mixed(columns) => {
             line("  embed: # pretrained networks turn these columns into features; from huggingface.co, or folders".into());
             for column in columns {
                 let (network, note) = if column.has_encoded_images() {
@@ -165,13 +166,13 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
                 line(format!("    {column}: {{ name: {network} }} # {note}"));
             }
         }
-        Input::Image(column) if column.has_encoded_images() => {
+        ChosenInput::Image(column) if column.has_encoded_images() => {
             let column = quoted(&column.name);
             line(format!(
                 "  image: {{ column: {column} }} # size: 128 would be faster than the network's own size"
             ));
         }
-        Input::Image(column) => {
+        ChosenInput::Image(column) => {
             let note = "the column with the images; its shape is channels, height, width";
             let shape = square_shape(column.width).unwrap_or_default();
             let column = quoted(&column.name);
@@ -179,7 +180,7 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
                 "  image: {{ column: {column}, shape: {shape:?} }} # {note}"
             ));
         }
-        Input::Text(column) => {
+        ChosenInput::Text(column) => {
             let column = quoted(&column.name);
             let unit = if choice.label.is_some() {
                 "tokens"
@@ -208,7 +209,7 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
         );
     }
     line("  # missing: drop # leaves out rows with an empty cell; fill, the default, fills these cells".into());
-    let is_table = matches!(choice.input, Input::Table);
+    let is_table = matches!(choice.input, ChosenInput::Table);
     if table.valid.is_none() {
         line(if is_table && trees::has_folds(table.rows_expected) {
             "  split: { folds: 5 } # cross-validation, because with few rows one split would rank the trials by chance".into()
@@ -235,20 +236,22 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
         )
     };
     line(match &choice.input {
-        Input::Table => trees::search(table.rows_expected, choice.task, &objective),
-        Input::Mixed(_) => networks::mixed(&objective),
-        Input::Image(column) if column.has_encoded_images() => head(IMAGE_NETWORK),
-        Input::Image(_) => networks::from_scratch(
+        ChosenInput::Table => trees::search(table.rows_expected, choice.task, &objective),
+        ChosenInput::Mixed(_) => networks::mixed(&objective),
+        ChosenInput::Image(column) if column.has_encoded_images() => head(IMAGE_NETWORK),
+        ChosenInput::Image(_) => networks::from_scratch(
             "model: { kind: cnn } # a convolutional network",
             epochs(9),
             &objective,
         ),
-        Input::Text(column) if choice.label.is_some() => {
+        ChosenInput::Text(column) if choice.label.is_some() => {
             let (name, note) = text_network(column, "from huggingface.co, or a folder");
             head((name, note.as_str()))
         }
         // The rows of a language model are lines, which do not show the number of its steps.
-        Input::Text(_) => networks::from_scratch("model: { kind: transformer }", 3, &objective),
+        ChosenInput::Text(_) => {
+            networks::from_scratch("model: { kind: transformer }", 3, &objective)
+        }
     });
     out
 }

@@ -47,7 +47,7 @@ struct Download<'a> {
 }
 
 /// The body of a response.
-enum Source {
+enum ResponseBody {
     Coordinator(Incoming),
     Store(bonfire_web::Response),
 }
@@ -232,7 +232,7 @@ impl HttpClient {
             if let Some(obstacle) = obstacle {
                 detour().note_success(obstacle, Instant::now());
             }
-            let source = Source::Coordinator(response.into_body());
+            let source = ResponseBody::Coordinator(response.into_body());
             self.receive(download, source, position).await?;
         }
         download.missing.end = download.missing.start;
@@ -264,7 +264,7 @@ impl HttpClient {
                 StatusCode::OK => piece.start,
                 _ => wanted.start,
             };
-            self.receive(download, Source::Store(response), position)
+            self.receive(download, ResponseBody::Store(response), position)
                 .await?;
         }
         if download.missing.start < wanted.end {
@@ -277,13 +277,13 @@ impl HttpClient {
     async fn receive(
         &self,
         download: &mut Download<'_>,
-        mut source: Source,
+        mut source: ResponseBody,
         mut position: u64,
     ) -> Result<(), ClientError> {
         loop {
             let chunk = match &mut source {
-                Source::Coordinator(body) => self.next_chunk(body).await?,
-                Source::Store(response) => signed::next_chunk(response)
+                ResponseBody::Coordinator(body) => self.next_chunk(body).await?,
+                ResponseBody::Store(response) => signed::next_chunk(response)
                     .await
                     .map_err(|problem| download.retries.store_error(problem))?,
             };

@@ -29,12 +29,12 @@ pub(super) const MEMORY_BYTES_MAX: usize = 128 << 20;
 
 /// Reads the pieces of a blob in order, and computes its digest.
 struct Reader {
-    source: Source,
+    source: PieceSource,
     bytes: u64,
     hash: blake3::Hasher,
 }
 
-enum Source {
+enum PieceSource {
     Bytes(Bytes),
     /// With the offset of the blob.
     File(File, std::path::PathBuf, u64),
@@ -44,14 +44,14 @@ impl Reader {
     /// Blocks on the disk.
     fn open(content: Content) -> Result<Reader, ClientError> {
         let (bytes, source) = match content {
-            Content::Bytes(bytes) => (bytes.len() as u64, Source::Bytes(bytes)),
+            Content::Bytes(bytes) => (bytes.len() as u64, PieceSource::Bytes(bytes)),
             Content::File(path, range) => {
                 let failed = |e| ClientError::local(&path, &e);
                 let file = File::open(&path).map_err(failed)?;
                 let bytes = file.metadata().map_err(failed)?.len();
                 (
                     bytes.min(range.end).saturating_sub(range.start),
-                    Source::File(file, path, range.start),
+                    PieceSource::File(file, path, range.start),
                 )
             }
         };
@@ -69,8 +69,8 @@ impl Reader {
     fn read(&mut self, index: u64, digest: Digest) -> Result<Bytes, ClientError> {
         let range = piece_range(self.bytes, index);
         let piece = match &self.source {
-            Source::Bytes(all) => all.slice(range.start as usize..range.end as usize),
-            Source::File(file, path, start) => {
+            PieceSource::Bytes(all) => all.slice(range.start as usize..range.end as usize),
+            PieceSource::File(file, path, start) => {
                 read_range(file, &(start + range.start..start + range.end))
                     .map_err(|e| ClientError::local(path, &e))?
             }

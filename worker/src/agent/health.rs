@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::check::Check;
 use self::engine::EngineWatch;
-use self::gpu::{Usage, decide_trouble, used_percent_max};
+use self::gpu::{GpuOccupancy, decide_trouble, used_percent_max};
 use self::shared_memory::{CROWDED, SharedMemory};
 use super::error::WorkerError;
 use crate::config::WorkerConfig;
@@ -36,7 +36,7 @@ pub(super) struct Health {
     check: Option<Check>,
     engine: Arc<EngineWatch>,
     /// By the name of the GPU in the fleet.
-    usage: Mutex<BTreeMap<String, Usage>>,
+    usage: Mutex<BTreeMap<String, GpuOccupancy>>,
     used_percent_max: u64,
     driver: Arc<Mutex<Driver>>,
     /// Only if no other worker or program uses it.
@@ -82,7 +82,11 @@ impl Health {
             used_percent_max: used_percent_max(),
             monitor: GpuMonitor::start(&found.gpus).map_err(WorkerError::Start)?,
             check: Check::start(&config.check, spool),
-            usage: Mutex::new(devices.map(|device| (device, Usage::Unused)).collect()),
+            usage: Mutex::new(
+                devices
+                    .map(|device| (device, GpuOccupancy::Unused))
+                    .collect(),
+            ),
             driver,
             shutdown,
             _driver_task: driver_task,
@@ -119,9 +123,9 @@ impl Health {
     pub fn note_use(&self, is_used: impl Fn(&String) -> bool) {
         for (device, usage) in lock(&self.usage).iter_mut() {
             match (is_used(device), *usage) {
-                (true, _) => *usage = Usage::Running,
-                (false, Usage::Running) => {
-                    *usage = Usage::Freed(Instant::now());
+                (true, _) => *usage = GpuOccupancy::Running,
+                (false, GpuOccupancy::Running) => {
+                    *usage = GpuOccupancy::Freed(Instant::now());
                     self.monitor.ask(device);
                 }
                 (false, _) => {}

@@ -161,7 +161,7 @@ impl SlotSupervisors {
             }
         };
         attempt.limits = limits(&spec);
-        attempt.program = losses::RunningProgram::of(&spec, &order);
+        attempt.program = losses::ProgramAtRisk::of(&spec, &order);
         attempt.uploads.retention = QueueRetention::new(&spec, &order);
         attempt.devices = attempt.loader.gpus_of(&order, &spec);
         let has_checkpoint_files = order

@@ -16,9 +16,9 @@ use serde::Serialize;
 use super::task::{GpuTask, GpuTaskError};
 use super::{Gpu, Gpus, find};
 pub(crate) use compare::relative_difference;
-use models::{CASES, Model};
+use models::{CASES, CheckModel};
 use speed::{Speed, SpeedTest};
-use training::{Part, Trained, Training};
+use training::{CheckTraining, Trained, TrainingPart};
 
 #[derive(Clone, Debug, Serialize)]
 pub struct CheckReport {
@@ -172,14 +172,14 @@ async fn check_models(
 
 /// Fills `report` as far as it gets. Each training has a new process, as a trial has.
 async fn check_model(
-    model: Model,
+    model: CheckModel,
     precision: Precision,
     gpu: &LocalGpu,
     folder: &Path,
     report: &mut ModelReport,
 ) -> Result<(), GpuTaskError> {
     let task = |precision, device: &DeviceSpec, part| {
-        GpuTask::Train(Training {
+        GpuTask::Train(CheckTraining {
             model,
             precision,
             device: device.clone(),
@@ -191,7 +191,7 @@ async fn check_model(
         task.run::<Trained>(&gpu.variables).await
     };
     let is_resumed = model.is_resumed(precision);
-    let compared = Part::Compared {
+    let compared = TrainingPart::Compared {
         measures_speed: is_resumed,
     };
     let on_gpu = train(compared.clone()).await?;
@@ -204,8 +204,8 @@ async fn check_model(
     report.gradient_difference = Some(differences.gradient);
     if is_resumed {
         let file = folder.join("checkpoint");
-        let whole = train(Part::Uninterrupted(file.clone())).await?;
-        let resumed = train(Part::Resumed(file)).await?;
+        let whole = train(TrainingPart::Uninterrupted(file.clone())).await?;
+        let resumed = train(TrainingPart::Resumed(file)).await?;
         report.exact_resume = Some(whole.weights == resumed.weights);
     }
     if let Some(problem) = differences.problem(precision, 1.0) {

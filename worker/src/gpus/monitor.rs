@@ -39,13 +39,13 @@ pub struct Answer {
 }
 
 #[derive(Default)]
-struct State {
+struct MonitorState {
     readings: VecDeque<Reading>,
     last: Option<Answer>,
     asking_since: Option<Instant>,
 }
 
-impl State {
+impl MonitorState {
     fn answer(&self, now: Instant) -> Option<Answer> {
         match self.asking_since {
             Some(since) if now >= since + nvidia::ANSWER_MAX => Some(Answer {
@@ -59,7 +59,7 @@ impl State {
 
 struct Watched {
     gpu: Gpu,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<MonitorState>>,
     /// Makes the thread read at once. It ends after this was dropped.
     wake: SyncSender<()>,
 }
@@ -77,7 +77,7 @@ impl GpuMonitor {
         let mut all = BTreeMap::new();
         for gpu in gpus {
             let (wake, woken) = mpsc::sync_channel(1);
-            let state = Arc::new(Mutex::new(State::default()));
+            let state = Arc::new(Mutex::new(MonitorState::default()));
             let own = gpu.clone();
             let shared = Arc::clone(&state);
             let thread = std::thread::Builder::new().name("gpus".into());
@@ -182,7 +182,7 @@ fn combine(readings: &VecDeque<Reading>) -> Reading {
     }
 }
 
-fn watch(gpu: &Gpu, state: &Mutex<State>, woken: &Receiver<()>) {
+fn watch(gpu: &Gpu, state: &Mutex<MonitorState>, woken: &Receiver<()>) {
     loop {
         let asked = Instant::now();
         lock(state).asking_since = Some(asked);
@@ -262,9 +262,9 @@ mod tests {
     #[test]
     fn a_question_without_an_answer_becomes_one() {
         let asked = Instant::now();
-        let state = State {
+        let state = MonitorState {
             asking_since: Some(asked),
-            ..State::default()
+            ..MonitorState::default()
         };
         assert!(state.answer(asked + nvidia::ANSWER_MAX / 2).is_none());
         let answer = state.answer(asked + nvidia::ANSWER_MAX).unwrap();

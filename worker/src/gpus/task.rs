@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::check::speed::SpeedTest;
-use super::check::training::Training;
+use super::check::training::CheckTraining;
 use crate::launch::Launch;
 
 /// With this argument and a [`GpuTask`] as JSON, an executor runs the task and prints its result.
@@ -30,7 +30,7 @@ pub(super) enum GpuTask {
     /// Returns whether the device computes in bf16.
     Test(DeviceSpec),
     /// Returns a [`super::check::training::Trained`].
-    Train(Training),
+    Train(CheckTraining),
     /// Returns a [`super::check::speed::Speed`].
     Speed(Box<SpeedTest>),
     /// Returns a [`super::check::training::Trained`].

@@ -4,10 +4,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
 use bonfire_client::dataset::name::derived_name;
-use bonfire_client::dataset::unseen::{Row, group_copies, hold_out, unseen, validation_share};
+use bonfire_client::dataset::unseen::{
+    LabelledRow, group_copies, hold_out, unseen, validation_share,
+};
 use bonfire_client::dataset::{files, import};
 use bonfire_client::{Client, Error, ErrorKind, documents, text};
-use bonfire_data::{Cell, RowSet};
+use bonfire_data::{Cell, RowIndices};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetManifest, Preparation};
 use bonfire_domain::meaning::Categories;
@@ -24,7 +26,7 @@ pub(super) struct Split {
     pub validation_share: Option<f64>,
 }
 
-/// The columns that make a [`Row`].
+/// The columns that make a [`LabelledRow`].
 struct RowColumns<'a> {
     inputs: Vec<&'a str>,
     label: &'a str,
@@ -101,10 +103,10 @@ pub(super) async fn split(
         }
     };
     files::fetch(client, all, folder).await?;
-    let others: RowSet = (0..all.rows)
+    let others: RowIndices = (0..all.rows)
         .filter(|row| !held_out.contains(row))
         .collect();
-    let store = async |suffix: &str, rows: &DatasetManifest, excluded: &RowSet| {
+    let store = async |suffix: &str, rows: &DatasetManifest, excluded: &RowIndices| {
         let blob = |digest: &Digest| files::path(folder, digest);
         let rows = bonfire_data::combine(&[(rows, excluded)], &blob, folder)?;
         let name = derived_name(name, suffix);
@@ -165,7 +167,7 @@ async fn read(
     dataset: &DatasetManifest,
     columns: &RowColumns<'_>,
     folder: &Path,
-) -> Result<Vec<Row>, Error> {
+) -> Result<Vec<LabelledRow>, Error> {
     files::fetch(client, dataset, folder).await?;
     let has = |name: &&str| dataset.columns.iter().any(|column| column.name == *name);
     let optional = [columns.time, columns.group, columns.weight].into_iter();
@@ -189,7 +191,7 @@ async fn read(
                     _ => f64::NEG_INFINITY,
                 };
                 let input = hash(inputs.iter().filter_map(|cells| cells.get(row)));
-                rows.push(Row {
+                rows.push(LabelledRow {
                     index,
                     input,
                     label,

@@ -6,7 +6,7 @@ use bonfire_client::text;
 use indicatif::ProgressBar;
 
 use super::{LINE_EVERY, Mode, mode, style};
-use crate::output::message::{Kind, tell};
+use crate::output::message::{MessageKind, tell};
 
 /// Operations that are shorter than this show no progress.
 const SILENT_MAX: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ impl Transfer {
                     let what = &self.what;
                     let unit = self.unit;
                     let text = format!("{what}: {}", amount(done, total, unit));
-                    tell(&Kind::Transfer { done, total, unit }, &text);
+                    tell(&MessageKind::Transfer { done, total, unit }, &text);
                 }
             }
         }

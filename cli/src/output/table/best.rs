@@ -10,7 +10,7 @@ use super::{WIDTH, state, values};
 
 /// A title and a text for each trial.
 #[derive(Clone)]
-struct Column {
+struct TrialColumn {
     cells: Vec<String>,
     is_number: bool,
 }
@@ -20,7 +20,7 @@ pub fn leaderboard(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> String {
     let column = |title: &str, is_number, cell: &dyn Fn(usize, &TrialRow) -> String| {
         let cells = rows.iter().enumerate().map(|(i, row)| cell(i, row));
         let cells = std::iter::once(title.to_owned()).chain(cells);
-        Column {
+        TrialColumn {
             cells: cells.map(|cell| text::visible(&cell)).collect(),
             is_number,
         }
@@ -55,7 +55,7 @@ pub fn leaderboard(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> String {
             .filter_map(|t| t.parameters.get(name))
             .all(Value::is_number);
         let next = column(title, is_number, &|_, t| value(t));
-        let fits = |table: &&mut Vec<Column>| {
+        let fits = |table: &&mut Vec<TrialColumn>| {
             table
                 .iter()
                 .chain([&next])
@@ -113,7 +113,7 @@ fn titles<'a>(rows: &[&'a TrialRow]) -> Vec<(&'a str, &'a str)> {
     names.iter().map(|name| (*name, title(name))).collect()
 }
 
-fn lines(columns: &[Column]) -> String {
+fn lines(columns: &[TrialColumn]) -> String {
     let mut lines = vec![String::new(); columns[0].cells.len()];
     for column in columns {
         let width = column.width();
@@ -132,7 +132,7 @@ fn lines(columns: &[Column]) -> String {
         .collect()
 }
 
-impl Column {
+impl TrialColumn {
     fn width(&self) -> usize {
         let widths = self.cells.iter().map(|cell| cell.chars().count());
         widths.max().unwrap_or(0)

@@ -154,8 +154,8 @@ async fn observe(
         .env(MARK, scratch)
         .env("PWD", &work)
         .spawn()?;
-    let mut output = Tail::open(&scratch.join("output"))?;
-    let mut notes = Tail::open(&scratch.join("notes"))?;
+    let mut output = FileTail::open(&scratch.join("output"))?;
+    let mut notes = FileTail::open(&scratch.join("notes"))?;
     let mut survey = Survey::default();
     let began = Instant::now();
     let mut next_search = Instant::now();
@@ -203,11 +203,11 @@ fn has_shown_enough(survey: &Survey, work: &Path) -> bool {
 }
 
 /// A growing file, and the beginning of its last line.
-struct Tail(File, Vec<u8>);
+struct FileTail(File, Vec<u8>);
 
-impl Tail {
-    fn open(path: &Path) -> io::Result<Tail> {
-        Ok(Tail(File::open(path)?, Vec::new()))
+impl FileTail {
+    fn open(path: &Path) -> io::Result<FileTail> {
+        Ok(FileTail(File::open(path)?, Vec::new()))
     }
 
     fn lines(&mut self) -> io::Result<String> {

@@ -64,7 +64,7 @@ pub(super) enum Way {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Note {
+enum SurveyNote {
     Value(String, String, String, u64),
     Setting(Setting),
     Write {
@@ -108,7 +108,7 @@ impl Survey {
             return;
         };
         match note {
-            Note::Value(channel, name, value, steps) => {
+            SurveyNote::Value(channel, name, value, steps) => {
                 let known = self.values.entry((channel, name)).or_default();
                 // Without an optimiser, each value counts.
                 known.1.insert(if self.rate.is_some() {
@@ -118,25 +118,27 @@ impl Survey {
                 });
                 known.0 = value;
             }
-            Note::Setting(setting) => {
+            SurveyNote::Setting(setting) => {
                 // A script may parse its arguments again, with defaults from a file.
                 self.settings
                     .retain(|old| (old.way, &old.flags) != (setting.way, &setting.flags));
                 self.settings.push(setting);
             }
-            Note::Write {
+            SurveyNote::Write {
                 path,
                 steps,
                 is_weights,
                 source,
             } => self.add_write(&path, steps, is_weights, source.as_deref()),
-            Note::Read(path) if !self.written.contains_key(&path) => _ = self.read.insert(path),
-            Note::Read(_) => {}
-            Note::Variable(name) => _ = self.variables.insert(name),
-            Note::Rate(rate) => self.rate = self.rate.or(Some(rate)),
-            Note::Gpus(count) => self.gpus = count,
-            Note::Steps(steps) => self.steps = steps,
-            Note::OwnSave(_) => self.own_saves += 1,
+            SurveyNote::Read(path) if !self.written.contains_key(&path) => {
+                _ = self.read.insert(path)
+            }
+            SurveyNote::Read(_) => {}
+            SurveyNote::Variable(name) => _ = self.variables.insert(name),
+            SurveyNote::Rate(rate) => self.rate = self.rate.or(Some(rate)),
+            SurveyNote::Gpus(count) => self.gpus = count,
+            SurveyNote::Steps(steps) => self.steps = steps,
+            SurveyNote::OwnSave(_) => self.own_saves += 1,
         }
     }
 

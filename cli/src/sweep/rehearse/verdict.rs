@@ -25,7 +25,7 @@ pub(super) struct Start {
     pub values: Vec<f64>,
     /// The steps and the values of its checkpoints.
     pub saved: BTreeMap<u64, Option<f64>>,
-    pub notes: Vec<Note>,
+    pub notes: Vec<OptimizerStepNote>,
     /// Set if the trial has ended by itself, with the reason of a failure.
     pub end: Option<Result<(), String>>,
     pub is_late: bool,
@@ -33,7 +33,7 @@ pub(super) struct Start {
 
 /// From the first optimiser step of a start, or the first one after a save.
 #[derive(Deserialize)]
-pub(super) struct Note {
+pub(super) struct OptimizerStepNote {
     pub is_first: bool,
     weights: Vec<f64>,
     rates: Vec<f64>,
@@ -211,7 +211,7 @@ fn continues(first: &Start, second: &Start) -> Finding {
             "let the script train for longer, and go on with the epoch after its checkpoint",
         );
     }
-    let distance = |one: &Note, other: &Note| {
+    let distance = |one: &OptimizerStepNote, other: &OptimizerStepNote| {
         one.weights
             .iter()
             .zip(&other.weights)

@@ -30,9 +30,9 @@ pub(crate) enum Holder {
 
 /// The tokens that are valid at present. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Tokens(Arc<Inner>);
+pub(crate) struct Tokens(Arc<TokensInner>);
 
-struct Inner {
+struct TokensInner {
     data: PathBuf,
     files: Mutex<Files>,
     valid: watch::Sender<Valid>,
@@ -87,7 +87,7 @@ impl Tokens {
     pub(super) fn read(data: &Path, fleet: Token) -> Tokens {
         let named = BTreeMap::new();
         let submitters = BTreeMap::new();
-        let tokens = Tokens(Arc::new(Inner {
+        let tokens = Tokens(Arc::new(TokensInner {
             data: data.to_owned(),
             files: Mutex::default(),
             valid: watch::Sender::new(Valid {
@@ -154,7 +154,7 @@ impl Tokens {
 
     /// Reads what has changed in the files. If one of them cannot be read, its earlier tokens stay valid.
     pub(crate) fn update(&self, now: WallMs) {
-        let Inner { data, files, valid } = &*self.0;
+        let TokensInner { data, files, valid } = &*self.0;
         let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
         let mut fleet = self.fleet();
         let mut problem = String::new();

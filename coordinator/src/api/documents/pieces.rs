@@ -32,7 +32,7 @@ pub(super) type Chain = Vec<(TrialId, Option<u64>)>;
 type Piece = Result<Option<Bytes>, DocumentError>;
 
 /// A document that is created while it is read.
-pub(crate) struct Pieces {
+pub(crate) struct StreamedDocument {
     context: Context,
     /// The log index of the state that the document shows.
     pub(crate) revision: u64,
@@ -70,12 +70,15 @@ struct PointEntry<'a> {
     time: String,
 }
 
-impl Pieces {
+impl StreamedDocument {
     /// Opens the document at a path.
     ///
     /// # Errors
     /// [`DocumentError`] if the path is invalid or names nothing that exists. For lists, some errors only appear with the first piece.
-    pub(crate) async fn open(context: &Context, path: &str) -> Result<Pieces, DocumentError> {
+    pub(crate) async fn open(
+        context: &Context,
+        path: &str,
+    ) -> Result<StreamedDocument, DocumentError> {
         let mut request = parse(path)?;
         super::selectors::resolve(context, &mut request, !path.ends_with("?own")).await?;
         let (rest, revision) = match request {
@@ -99,7 +102,7 @@ impl Pieces {
             }
         };
         let context = context.clone();
-        Ok(Pieces {
+        Ok(StreamedDocument {
             context,
             revision,
             rest,
@@ -153,7 +156,7 @@ impl Pieces {
     /// Joins pieces until the document is complete or larger than `bytes_max`. Returns whether it is complete.
     ///
     /// # Errors
-    /// As [`Pieces::next`].
+    /// As [`StreamedDocument::next`].
     pub(crate) async fn join(&mut self, bytes_max: usize) -> Result<(Bytes, bool), DocumentError> {
         if let Rest::SinglePiece(_) = self.rest {
             return Ok((self.next().await?.unwrap_or_default(), true));

@@ -42,7 +42,7 @@ impl Wanted {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sample {
+struct RunPoint {
     step: i64,
     epoch: Option<f64>,
     /// Milliseconds since 1970.
@@ -52,7 +52,7 @@ struct Sample {
 
 /// A metric. The lists have an entry for each point, or none if that is unknown.
 #[derive(Debug, Serialize)]
-pub(crate) struct Curve {
+pub(crate) struct RunCurve {
     steps: Vec<i64>,
     epochs: Vec<f64>,
     times: Vec<i64>,
@@ -62,12 +62,12 @@ pub(crate) struct Curve {
     count: usize,
 }
 
-pub(crate) type Curves = BTreeMap<String, Curve>;
+pub(crate) type RunCurves = BTreeMap<String, RunCurve>;
 
-impl Curve {
+impl RunCurve {
     /// Of a step that was logged several times, the latest value counts. If all values have the same step, the program has given no steps,
     /// and they are numbered instead.
-    fn of(mut samples: Vec<Sample>, points_max: usize) -> Curve {
+    fn of(mut samples: Vec<RunPoint>, points_max: usize) -> RunCurve {
         samples.sort_by_key(|sample| (sample.step, sample.time));
         if let [first, .., last] = samples[..]
             && first.step == last.step
@@ -77,11 +77,11 @@ impl Curve {
             }
         }
         let steps = samples.chunk_by(|one, next| one.step == next.step);
-        let samples: Vec<Sample> = steps.filter_map(<[Sample]>::last).copied().collect();
+        let samples: Vec<RunPoint> = steps.filter_map(<[RunPoint]>::last).copied().collect();
         let count = samples.len();
         let kept = thin_out(&samples, points_max, |s| (s.step, s.value));
         let times: Option<Vec<i64>> = kept.iter().map(|sample| sample.time).collect();
-        Curve {
+        RunCurve {
             steps: kept.iter().map(|sample| sample.step).collect(),
             epochs: kept.iter().filter_map(|sample| sample.epoch).collect(),
             times: times.unwrap_or_default(),
@@ -101,19 +101,19 @@ fn number(value: f64) -> Value {
 }
 
 /// The curves of a run that MLflow's client has logged.
-pub(crate) fn of_run(db: &Connection, run: &str, wanted: &Wanted) -> Result<Curves, RunsError> {
+pub(crate) fn of_run(db: &Connection, run: &str, wanted: &Wanted) -> Result<RunCurves, RunsError> {
     let latest = runs::run(db, run)?.data.metrics;
     let (keys, points_max) = wanted.choose(latest.iter().map(|metric| metric.key.as_str()));
-    let mut curves = Curves::new();
+    let mut curves = RunCurves::new();
     for key in keys {
         let values = runs::all_values(db, run, &key)?;
-        let samples = values.iter().map(|metric| Sample {
+        let samples = values.iter().map(|metric| RunPoint {
             step: metric.step,
             epoch: None,
             time: Some(metric.time),
             value: metric.value,
         });
-        curves.insert(key, Curve::of(samples.collect(), points_max));
+        curves.insert(key, RunCurve::of(samples.collect(), points_max));
     }
     Ok(curves)
 }
@@ -123,7 +123,7 @@ pub(crate) async fn of_trial(
     context: &Context,
     trial: String,
     wanted: Wanted,
-) -> Result<Curves, DocumentError> {
+) -> Result<RunCurves, DocumentError> {
     let trial = super::selectors::trial(context, trial, true).await?;
     let cluster = context.app.snapshot_of(sweep_of_trial(&trial)).await?;
     let id = select::trial(&cluster, &trial)?;
@@ -135,24 +135,27 @@ pub(crate) async fn of_trial(
     on_blocking_thread(move || {
         let mut points = Points::open(series.into_iter().zip(last_steps)).map_err(failed)?;
         let (keys, points_max) = wanted.choose(points.keys());
-        let mut curves = Curves::new();
+        let mut curves = RunCurves::new();
         for key in keys {
             points.select(std::slice::from_ref(&key));
-            curves.insert(key, Curve::of(selected_samples(&mut points)?, points_max));
+            curves.insert(
+                key,
+                RunCurve::of(selected_samples(&mut points)?, points_max),
+            );
         }
         Ok(curves)
     })
     .await
 }
 
-fn selected_samples(points: &mut Points) -> Result<Vec<Sample>, DocumentError> {
+fn selected_samples(points: &mut Points) -> Result<Vec<RunPoint>, DocumentError> {
     let mut samples = Vec::new();
     loop {
         let piece = points.next_piece().map_err(failed)?;
         if piece.is_empty() {
             return Ok(samples);
         }
-        samples.extend(piece.iter().map(|point| Sample {
+        samples.extend(piece.iter().map(|point| RunPoint {
             step: i64::try_from(point.step).unwrap_or(i64::MAX),
             epoch: Some(point.epoch),
             time: i64::try_from(point.time.0).ok(),
@@ -162,12 +165,12 @@ fn selected_samples(points: &mut Points) -> Result<Vec<Sample>, DocumentError> {
 }
 
 /// The curves of an external trial, from the values that its client has reported.
-fn of_reports(reports: &[Value], wanted: &Wanted) -> Curves {
-    let mut all: BTreeMap<&str, Vec<Sample>> = BTreeMap::new();
+fn of_reports(reports: &[Value], wanted: &Wanted) -> RunCurves {
+    let mut all: BTreeMap<&str, Vec<RunPoint>> = BTreeMap::new();
     for report in reports {
         let key = report["key"].as_str().unwrap_or_default();
         let time = report["time"].as_str().and_then(time_of);
-        all.entry(key).or_default().push(Sample {
+        all.entry(key).or_default().push(RunPoint {
             step: report["step"].as_i64().unwrap_or_default(),
             epoch: report["epoch"].as_f64(),
             time: time.and_then(|time| i64::try_from(time.0).ok()),
@@ -177,7 +180,7 @@ fn of_reports(reports: &[Value], wanted: &Wanted) -> Curves {
     let (keys, points_max) = wanted.choose(all.keys().copied());
     let curve = |key: String| {
         let samples = all.remove(key.as_str()).unwrap_or_default();
-        (key, Curve::of(samples, points_max))
+        (key, RunCurve::of(samples, points_max))
     };
     keys.into_iter().map(curve).collect()
 }
@@ -187,14 +190,14 @@ mod tests {
     use super::*;
 
     /// `points`: steps and values, in the order in which they were logged.
-    fn curve(points: impl IntoIterator<Item = (i64, f64)>, points_max: usize) -> Curve {
-        let samples = (0..).zip(points).map(|(time, (step, value))| Sample {
+    fn curve(points: impl IntoIterator<Item = (i64, f64)>, points_max: usize) -> RunCurve {
+        let samples = (0..).zip(points).map(|(time, (step, value))| RunPoint {
             step,
             epoch: None,
             time: Some(time),
             value,
         });
-        Curve::of(samples.collect(), points_max)
+        RunCurve::of(samples.collect(), points_max)
     }
 
     #[test]

@@ -19,12 +19,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_MAX: usize = 4;
 
 pub(super) type Outgoing = ReceiverStream<Result<Passage, Status>>;
-type Sender = mpsc::Sender<Result<Passage, Status>>;
-type Waiting = HashMap<u64, oneshot::Sender<(Streaming<Passage>, Sender)>>;
+type PassageSender = mpsc::Sender<Result<Passage, Status>>;
+type PendingAttachments = HashMap<u64, oneshot::Sender<(Streaming<Passage>, PassageSender)>>;
 
 /// The clients that wait, by a random number that only their worker is told.
 #[derive(Clone, Default)]
-pub(super) struct Attachments(Arc<Mutex<Waiting>>);
+pub(super) struct Attachments(Arc<Mutex<PendingAttachments>>);
 
 impl Attachments {
     pub async fn attach(
@@ -117,7 +117,7 @@ impl Attachments {
             .ok_or_else(|| Status::not_found("no client waits for this stream"))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, PendingAttachments> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -129,7 +129,7 @@ async fn first(stream: &mut Streaming<Passage>) -> Result<Passage, Status> {
         .ok_or_else(|| Status::invalid_argument("the stream is empty"))
 }
 
-async fn relay(mut from: Streaming<Passage>, to: Sender) {
+async fn relay(mut from: Streaming<Passage>, to: PassageSender) {
     while let Ok(Some(message)) = from.message().await
         && to.send(Ok(message)).await.is_ok()
     {}

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 use super::attach::{Attachments, Outgoing};
 use crate::access::caller::{CALLER, current};
 use crate::api::context::Context;
-use crate::api::documents::{self, DocumentError, Pieces};
+use crate::api::documents::{self, DocumentError, StreamedDocument};
 use crate::api::{asks, changes, closures, commands};
 
 /// Minimum time between two versions of a watched document.
@@ -191,7 +191,7 @@ impl Control for ControlService {
         request: Request<pb::GetRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
         let path = request.into_inner().path;
-        let pieces = Pieces::open(&self.context, &path).await?;
+        let pieces = StreamedDocument::open(&self.context, &path).await?;
         let revision = pieces.revision;
         let message = move |piece: Result<Bytes, DocumentError>| {
             let document = piece.map(|json| pb::Document { json, revision });

@@ -11,7 +11,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bonfire_domain::job::JOB_LABEL;
-use bonfire_domain::lease::{Demand, LeaseRequest, Leases};
+use bonfire_domain::lease::{LeaseDemand, LeaseRequest, Leases};
 use bonfire_domain::metric::{REPORT_POINTS_MAX, ReportBatch};
 use bonfire_domain::restore::RestoreMark;
 use bonfire_domain::{Digest, WallMs, WorkerId, leader};
@@ -177,7 +177,7 @@ impl Worker for WorkerService {
         let request = LeaseRequest::try_from(request.into_inner())?;
         let key = request.key;
         let dataset = request.dataset;
-        let read = move |view: &View<'_>| Demand::of(view.cluster, key, dataset);
+        let read = move |view: &View<'_>| LeaseDemand::of(view.cluster, key, dataset);
         let demand = self.context.app.read_local(read).await?;
         let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
         let reply = leases.handle(self.context.clock.now().now, demand, request);

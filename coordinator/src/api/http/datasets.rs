@@ -21,7 +21,7 @@ use crate::api::context::Context;
 use crate::api::owners::Claim;
 use crate::app::AppError;
 use crate::config::store::{FaultKind, StoreFault};
-use users::{Deletion, User};
+use users::{DatasetDependent, Deletion};
 
 /// Maximum number of users in the text of a refusal.
 const NAMED_MAX: usize = 20;
@@ -45,10 +45,13 @@ pub(super) enum DeleteError {
     #[error("{0}")]
     Forbidden(String),
     #[error("{selector} is not deleted, because it is used by {}", describe(users))]
-    InUse { selector: String, users: Vec<User> },
+    InUse {
+        selector: String,
+        users: Vec<DatasetDependent>,
+    },
 }
 
-fn describe(users: &[User]) -> String {
+fn describe(users: &[DatasetDependent]) -> String {
     let named = users.iter().take(NAMED_MAX);
     let mut named: Vec<String> = named.map(ToString::to_string).collect();
     if users.len() > NAMED_MAX {
@@ -136,7 +139,7 @@ async fn delete_dataset(
         users.extend(models_joining(&context, name.to_owned()).await?);
     }
     for deployment in deployments.into_iter().filter(|one| one.retrain.is_some()) {
-        let user = User::Deployment(deployment.name.clone());
+        let user = DatasetDependent::Deployment(deployment.name.clone());
         if !users.contains(&user) {
             let needed = rows_for_comparison(&context, deployment).await?;
             if needed.iter().any(|rows| deletion.loses(&cluster, *rows)) {
@@ -164,10 +167,15 @@ async fn delete_dataset(
 }
 
 /// The versions of registered models that look up features in a view.
-async fn models_joining(context: &Context, view: String) -> Result<Vec<User>, DeleteError> {
+async fn models_joining(
+    context: &Context,
+    view: String,
+) -> Result<Vec<DatasetDependent>, DeleteError> {
     let all = descriptions(context, |_| true).await?.into_iter();
     let joining = all.filter(|(_, description)| users::joins(&description["spec"], &view));
-    Ok(joining.map(|(model, _)| User::Model(model)).collect())
+    Ok(joining
+        .map(|(model, _)| DatasetDependent::Model(model))
+        .collect())
 }
 
 /// The rows that a deployment's versions have trained on. Without them, a retraining cannot tell which rows are new.

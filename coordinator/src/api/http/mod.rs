@@ -37,7 +37,7 @@ use tonic::Status;
 
 use crate::api::auth::is_grpc;
 use crate::api::context::Context;
-use crate::api::documents::{DocumentError, Pieces};
+use crate::api::documents::{DocumentError, StreamedDocument};
 use crate::app::AppError;
 use crate::blobs::store::Store;
 
@@ -166,7 +166,7 @@ fn document_error(error: DocumentError) -> Response {
 
 /// The body of a document, and the log index of the state that it shows. Long lists are created while they are sent.
 async fn body(context: &Context, path: &str) -> Result<(u64, Body), DocumentError> {
-    let mut pieces = Pieces::open(context, path).await?;
+    let mut pieces = StreamedDocument::open(context, path).await?;
     let revision = pieces.revision;
     let (head, is_complete) = pieces.join(BUFFERED_BYTES_MAX).await?;
     if is_complete {

@@ -46,9 +46,9 @@ const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The store of a fleet. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Store(Arc<Inner>);
+pub(crate) struct Store(Arc<StoreInner>);
 
-struct Inner {
+struct StoreInner {
     access: Access,
     known: Mutex<Known>,
     /// Limits the memory for uploads through the coordinator.
@@ -114,7 +114,7 @@ impl Store {
     }
 
     fn new(access: Access) -> Store {
-        Store(Arc::new(Inner {
+        Store(Arc::new(StoreInner {
             access,
             known: Mutex::default(),
             writers: Arc::new(tokio::sync::Semaphore::new(transfer::WRITERS_MAX)),

@@ -64,7 +64,7 @@ pub(super) struct Object {
 
 /// The objects of one copy.
 #[derive(Debug)]
-struct Pieces {
+struct CopyObjects {
     area: Area,
     copy: BlobCopy,
     /// The index of each, and whether it is set aside. Names would take twenty times the memory.
@@ -77,7 +77,7 @@ struct Pieces {
 
 /// All copies of a blob, also incomplete ones.
 #[derive(Debug, Default)]
-pub(super) struct Copies(Vec<Pieces>);
+pub(super) struct Copies(Vec<CopyObjects>);
 
 impl Copies {
     /// Sorts the objects of an area by blob. Objects with other names are left out, so they are never deleted.
@@ -98,7 +98,7 @@ impl Copies {
             let position = known.unwrap_or(copies.len());
             if known.is_none() {
                 copies.reserve_exact(1);
-                copies.push(Pieces {
+                copies.push(CopyObjects {
                     area,
                     copy,
                     objects: Vec::new(),

@@ -20,7 +20,7 @@ pub(super) const WRITERS_MAX: usize = 32;
 const READ_BYTES: usize = 1 << 20;
 
 /// Writes a new copy of a blob. If it is dropped, its pieces are deleted later.
-pub(crate) struct Writer {
+pub(crate) struct BlobCopyWriter {
     store: Store,
     area: Area,
     copy: BlobCopy,
@@ -43,10 +43,14 @@ pub(crate) struct Reader {
 }
 
 impl Store {
-    pub(crate) async fn writer(&self, area: Area, blob: BlobRef) -> Result<Writer, StoreFault> {
+    pub(crate) async fn writer(
+        &self,
+        area: Area,
+        blob: BlobRef,
+    ) -> Result<BlobCopyWriter, StoreFault> {
         self.allow_writes();
         let permit = self.0.writers.clone().acquire_owned().await;
-        Ok(Writer {
+        Ok(BlobCopyWriter {
             store: self.clone(),
             area,
             copy: BlobCopy {
@@ -100,7 +104,7 @@ impl Store {
     }
 }
 
-impl Writer {
+impl BlobCopyWriter {
     pub(crate) async fn write(&mut self, mut bytes: &[u8]) -> Result<(), StoreFault> {
         self.hash.update(bytes);
         if self.hash.count() > self.copy.bytes {

@@ -31,7 +31,7 @@ pub(crate) use series::{LogEntry, LogRange, Series};
 use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;
 use crate::replication::replicator::Replicator;
-use writer::Writer;
+use writer::TrackerWriter;
 
 /// Maximum number of jobs that wait for the thread.
 const JOBS_MAX: usize = 64;
@@ -40,7 +40,7 @@ const JOBS_MAX: usize = 64;
 pub(crate) type TrackerEnd = oneshot::Receiver<Result<(), StoreError>>;
 
 /// What the thread can do.
-pub(crate) enum Job {
+pub(crate) enum TrackerRequest {
     /// Stores a batch of reports.
     Report {
         batch: ReportBatch,
@@ -88,14 +88,14 @@ pub(crate) struct TrackerParts {
     pub(crate) metrics: Arc<Metrics>,
     /// Copies reports to the other coordinators, if there are several.
     pub(crate) replicator: Option<Replicator>,
-    /// Receives stored segments. The answer is [`Job::SegmentLogged`].
+    /// Receives stored segments. The answer is [`TrackerRequest::SegmentLogged`].
     pub(crate) stored_segments: mpsc::UnboundedSender<StoredSegment>,
 }
 
 /// A handle to the tracker's thread. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Tracker {
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<TrackerRequest>,
     /// Changes whenever reports are stored.
     changes: watch::Receiver<u64>,
 }
@@ -110,7 +110,7 @@ impl Tracker {
     pub(crate) fn start(parts: TrackerParts) -> std::io::Result<(Tracker, TrackerEnd)> {
         let (jobs, queue) = mpsc::channel(JOBS_MAX);
         let (changed, changes) = watch::channel(0);
-        let writer = Writer::new(parts, jobs.downgrade(), changed);
+        let writer = TrackerWriter::new(parts, jobs.downgrade(), changed);
         let (ended, end) = oneshot::channel();
         let run = move || drop(ended.send(writer.run(queue)));
         std::thread::Builder::new()
@@ -125,31 +125,32 @@ impl Tracker {
         batch: ReportBatch,
     ) -> Result<oneshot::Receiver<()>, TrackerGone> {
         let (durable, answer) = oneshot::channel();
-        self.send(Job::Report { batch, durable }).await?;
+        self.send(TrackerRequest::Report { batch, durable }).await?;
         Ok(answer)
     }
 
     /// The reports of trials, in the given order. Segments are only read when the caller uses the result.
     pub(crate) async fn find(&self, trials: Vec<TrialId>) -> Result<Vec<Series>, TrackerGone> {
         let (found, answer) = oneshot::channel();
-        self.send(Job::Find { trials, found }).await?;
+        self.send(TrackerRequest::Find { trials, found }).await?;
         answer.await.map_err(|_| TrackerGone)
     }
 
-    /// See [`Job::FindDeleted`].
+    /// See [`TrackerRequest::FindDeleted`].
     pub(crate) async fn find_deleted(&self, frees: bool) -> Result<u64, TrackerGone> {
         let (bytes, answer) = oneshot::channel();
-        self.send(Job::FindDeleted { frees, bytes }).await?;
+        self.send(TrackerRequest::FindDeleted { frees, bytes })
+            .await?;
         answer.await.map_err(|_| TrackerGone)
     }
 
-    pub(crate) async fn send(&self, job: Job) -> Result<(), TrackerGone> {
+    pub(crate) async fn send(&self, job: TrackerRequest) -> Result<(), TrackerGone> {
         self.jobs.send(job).await.map_err(|_| TrackerGone)
     }
 
     /// Sends a tick. Skipped if the thread is busy.
     pub(crate) fn tick(&self) {
-        let _ = self.jobs.try_send(Job::Tick);
+        let _ = self.jobs.try_send(TrackerRequest::Tick);
     }
 
     /// Signals when new reports have been stored.

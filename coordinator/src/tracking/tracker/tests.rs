@@ -54,7 +54,7 @@ fn open(dir: &TempDir) -> Result<TestTracker, StoreError> {
 
 impl TestTracker {
     async fn close(self) {
-        self.tracker.send(Job::Stop).await.unwrap();
+        self.tracker.send(TrackerRequest::Stop).await.unwrap();
         self.end.await.unwrap().unwrap();
     }
 
@@ -146,7 +146,7 @@ async fn deleting_a_sweep_deletes_its_metrics() {
     let durable = open.tracker.report(batch(1)).await.unwrap();
     durable.await.unwrap();
     open.tracker
-        .send(Job::SweepDeleted(SweepId(0)))
+        .send(TrackerRequest::SweepDeleted(SweepId(0)))
         .await
         .unwrap();
     assert_eq!(open.steps().await, Vec::<u64>::new());

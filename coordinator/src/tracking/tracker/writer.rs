@@ -10,7 +10,7 @@ use bonfire_store::{LocalBlobs, StoreError, segment};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::index::Reports;
-use super::{Index, Job, StoredSegment, TrackerParts};
+use super::{Index, StoredSegment, TrackerParts, TrackerRequest};
 use crate::observe::health::{Component, Health};
 use crate::observe::metrics::Metrics;
 use crate::replication::replicator::Replicator;
@@ -26,7 +26,7 @@ const IDLE_BYTES_MIN: u64 = 1 << 20;
 /// Number of ticks after a failure before the next segment is created.
 const SEAL_PAUSE_TICKS: u32 = 10;
 
-pub(super) struct Writer {
+pub(super) struct TrackerWriter {
     dir: PathBuf,
     blobs: LocalBlobs,
     index: Index,
@@ -43,17 +43,17 @@ pub(super) struct Writer {
     metrics: Arc<Metrics>,
     replicator: Option<Replicator>,
     stored_segments: mpsc::UnboundedSender<StoredSegment>,
-    jobs: mpsc::WeakSender<Job>,
+    jobs: mpsc::WeakSender<TrackerRequest>,
     changed: watch::Sender<u64>,
 }
 
-impl Writer {
+impl TrackerWriter {
     pub(super) fn new(
         parts: TrackerParts,
-        jobs: mpsc::WeakSender<Job>,
+        jobs: mpsc::WeakSender<TrackerRequest>,
         changed: watch::Sender<u64>,
-    ) -> Writer {
-        Writer {
+    ) -> TrackerWriter {
+        TrackerWriter {
             dir: parts.dir,
             blobs: parts.blobs,
             index: parts.index,
@@ -75,10 +75,13 @@ impl Writer {
     ///
     /// # Errors
     /// [`StoreError`] if the disk fails for another reason than a lack of space.
-    pub(super) fn run(mut self, mut queue: mpsc::Receiver<Job>) -> Result<(), StoreError> {
+    pub(super) fn run(
+        mut self,
+        mut queue: mpsc::Receiver<TrackerRequest>,
+    ) -> Result<(), StoreError> {
         let mut jobs = Vec::with_capacity(BATCH_JOBS_MAX);
         while queue.blocking_recv_many(&mut jobs, BATCH_JOBS_MAX) > 0 {
-            let is_stopping = jobs.iter().any(|job| matches!(job, Job::Stop));
+            let is_stopping = jobs.iter().any(|job| matches!(job, TrackerRequest::Stop));
             for job in jobs.drain(..) {
                 self.take(job)?;
             }
@@ -92,16 +95,16 @@ impl Writer {
         Ok(())
     }
 
-    fn take(&mut self, job: Job) -> Result<(), StoreError> {
+    fn take(&mut self, job: TrackerRequest) -> Result<(), StoreError> {
         match job {
             // Drops `durable`. The report stream then ends, and the worker sends the batch again.
-            Job::Report { .. } if self.waiting.len() >= WAITING_MAX => {}
-            Job::Report { batch, durable } => self.waiting.push((batch, durable)),
-            Job::Find { trials, found } => {
+            TrackerRequest::Report { .. } if self.waiting.len() >= WAITING_MAX => {}
+            TrackerRequest::Report { batch, durable } => self.waiting.push((batch, durable)),
+            TrackerRequest::Find { trials, found } => {
                 let series = trials.into_iter().map(|trial| self.index.find(trial));
                 drop(found.send(series.collect()));
             }
-            Job::SegmentLogged { journal, result } => {
+            TrackerRequest::SegmentLogged { journal, result } => {
                 self.is_sealing = false;
                 match result {
                     Ok(blob) => {
@@ -118,28 +121,28 @@ impl Writer {
                     }
                 }
             }
-            Job::SweepDeleted(sweep) => self.index.remove_sweeps(|other| other == sweep),
-            Job::SegmentReplaced { journal, blob } => {
+            TrackerRequest::SweepDeleted(sweep) => self.index.remove_sweeps(|other| other == sweep),
+            TrackerRequest::SegmentReplaced { journal, blob } => {
                 // It is missing if the log has replaced it again. The job for that follows.
                 if let Err(error) = self.index.add_segment(journal, &self.blobs, blob) {
                     tracing::warn!(%error, "cannot open a new segment");
                 }
             }
-            Job::FindDeleted { frees, bytes } => {
+            TrackerRequest::FindDeleted { frees, bytes } => {
                 // The caller may have stopped waiting.
                 let _ = bytes.send(self.index.deleted_bytes());
                 if frees {
                     self.index.rotate_if_any_deleted();
                 }
             }
-            Job::Tick => {
+            TrackerRequest::Tick => {
                 self.idle_ticks = self.idle_ticks.saturating_add(1);
                 self.seal_pause = self.seal_pause.saturating_sub(1);
                 if self.idle_ticks >= IDLE_TICKS && self.index.current_bytes() >= IDLE_BYTES_MIN {
                     self.index.rotate();
                 }
             }
-            Job::Stop => {} // `run` ends after this batch of jobs
+            TrackerRequest::Stop => {} // `run` ends after this batch of jobs
         }
         Ok(())
     }
@@ -237,7 +240,7 @@ impl Writer {
                 let result = Err(error.to_string());
                 // Fails only if the coordinator stops. The segment is created after the next start.
                 if let Some(jobs) = jobs.upgrade() {
-                    let _ = jobs.blocking_send(Job::SegmentLogged { journal, result });
+                    let _ = jobs.blocking_send(TrackerRequest::SegmentLogged { journal, result });
                 }
             }
         };

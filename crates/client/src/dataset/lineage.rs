@@ -37,16 +37,16 @@ pub fn has_catalog() -> bool {
 }
 
 /// An import or a computation.
-pub struct Job {
+pub struct LineageOperation {
     name: String,
     began: WallMs,
 }
 
-impl Job {
+impl LineageOperation {
     /// - `name`: of the resulting dataset.
-    pub fn begin(name: &str) -> Job {
+    pub fn begin(name: &str) -> LineageOperation {
         let name = name.to_owned();
-        Job { name, began: now() }
+        LineageOperation { name, began: now() }
     }
 
     /// Reports the result to the catalog, if one is configured. Errors are only noted.

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bonfire_data::files::{self, Import, Index, Source, Store, Unpacker};
-pub use bonfire_data::files::{Difference, Imported};
+pub use bonfire_data::files::{Difference, ImportedFiles};
 use bonfire_data::{DataError, Progress};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetManifest, FileTree};
@@ -41,7 +41,7 @@ pub async fn import(
     name: &str,
     source: Arc<dyn Source>,
     is_in_place: bool,
-) -> Result<Imported, Error> {
+) -> Result<ImportedFiles, Error> {
     if has_rows(client, name).await? {
         let text = format!("{name} is a dataset of rows, which these files would replace");
         return Err(Error::invalid(text).hint("choose another name with --name"));

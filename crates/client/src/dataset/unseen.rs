@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use bonfire_data::RowSet;
+use bonfire_data::RowIndices;
 
 use crate::text;
 
@@ -16,7 +16,7 @@ const DISTINCT_SHARE_MIN: f64 = 0.9;
 
 /// A row with a label that the served model could predict.
 #[derive(Clone, Copy)]
-pub struct Row {
+pub struct LabelledRow {
     pub index: u64,
     /// A hash of what the served model reads.
     pub input: u64,
@@ -29,7 +29,7 @@ pub struct Row {
 }
 
 /// Makes rows with the same inputs a group, if the served model's training rows show that inputs are rarely equal by chance.
-pub fn group_copies(rows: &mut [Row], seen: &mut [Vec<Row>]) {
+pub fn group_copies(rows: &mut [LabelledRow], seen: &mut [Vec<LabelledRow>]) {
     let training = seen.first().map_or(&[][..], Vec::as_slice);
     let distinct: HashSet<u64> = training.iter().map(|row| row.input).collect();
     if distinct.len() as f64 >= DISTINCT_SHARE_MIN * training.len() as f64 {
@@ -43,7 +43,7 @@ pub fn group_copies(rows: &mut [Row], seen: &mut [Vec<Row>]) {
 ///
 /// A seen row whose inputs are no longer there may have been deleted, or only changed, for example by rounding. It is then looked for by its
 /// time, and then by its position.
-pub fn unseen(mut rows: Vec<Row>, seen: Vec<Vec<Row>>) -> Vec<Row> {
+pub fn unseen(mut rows: Vec<LabelledRow>, seen: Vec<Vec<LabelledRow>>) -> Vec<LabelledRow> {
     rows.sort_by(|a, b| a.time.total_cmp(&b.time));
     let groups: HashSet<u64> = seen.iter().flatten().filter_map(|row| row.group).collect();
     for mut seen in seen {
@@ -66,12 +66,16 @@ pub fn unseen(mut rows: Vec<Row>, seen: Vec<Vec<Row>>) -> Vec<Row> {
 }
 
 /// Removes rows with the same key from both lists, one for one: a table with few distinct values gets the same rows again and again.
-fn remove_pairs(rows: &mut Vec<Row>, seen: &mut Vec<Row>, key: fn(&Row) -> Option<u64>) {
+fn remove_pairs(
+    rows: &mut Vec<LabelledRow>,
+    seen: &mut Vec<LabelledRow>,
+    key: fn(&LabelledRow) -> Option<u64>,
+) {
     let mut counts = HashMap::<u64, usize>::new();
     for key in seen.iter().filter_map(key) {
         *counts.entry(key).or_default() += 1;
     }
-    let mut take = |row: &Row| match key(row).and_then(|key| counts.get_mut(&key)) {
+    let mut take = |row: &LabelledRow| match key(row).and_then(|key| counts.get_mut(&key)) {
         Some(count @ 1..) => {
             *count -= 1;
             true
@@ -83,9 +87,9 @@ fn remove_pairs(rows: &mut Vec<Row>, seen: &mut Vec<Row>, key: fn(&Row) -> Optio
 }
 
 /// Whether the rows at the same positions have nearly the same labels, which chance does not explain.
-fn has_same_labels(rows: &[Row], seen: &[Row]) -> bool {
+fn has_same_labels(rows: &[LabelledRow], seen: &[LabelledRow]) -> bool {
     let old: HashMap<u64, f64> = seen.iter().map(|row| (row.index, row.label)).collect();
-    let pair = |row: &Row| Some((row.label, *old.get(&row.index)?));
+    let pair = |row: &LabelledRow| Some((row.label, *old.get(&row.index)?));
     let (new, mut old): (Vec<f64>, Vec<f64>) = rows.iter().filter_map(pair).unzip();
     let difference = |old: &[f64]| new.iter().zip(old).map(|(a, b)| (a - b).abs()).sum::<f64>();
     let in_place = difference(&old);
@@ -95,7 +99,7 @@ fn has_same_labels(rows: &[Row], seen: &[Row]) -> bool {
 
 /// The newest half of the `new` rows, but at most a fifth of all labelled ones. The other half teaches the new model what has changed.
 /// Groups stay whole.
-pub fn hold_out(labelled: usize, new: &[Row]) -> Result<RowSet, String> {
+pub fn hold_out(labelled: usize, new: &[LabelledRow]) -> Result<RowIndices, String> {
     let count = (new.len() / 2).min(labelled / 5).min(ROWS_MAX);
     if count < ROWS_MIN {
         let all = text::count(labelled as u64, "labelled row");
@@ -123,9 +127,13 @@ pub fn hold_out(labelled: usize, new: &[Row]) -> Result<RowSet, String> {
 
 /// The largest share of validation rows with which a split by time still trains on half of the `new` rows that are not held out. `None` if
 /// too few rows would validate.
-pub fn validation_share(rows: &[Row], new: &[Row], held_out: &RowSet) -> Option<f64> {
-    let is_kept = |row: &&Row| !held_out.contains(&row.index);
-    let new: Vec<&Row> = new.iter().filter(is_kept).collect();
+pub fn validation_share(
+    rows: &[LabelledRow],
+    new: &[LabelledRow],
+    held_out: &RowIndices,
+) -> Option<f64> {
+    let is_kept = |row: &&LabelledRow| !held_out.contains(&row.index);
+    let new: Vec<&LabelledRow> = new.iter().filter(is_kept).collect();
     let last_trained = new.get(new.len().saturating_sub(1) / 2)?.time;
     let kept = || rows.iter().filter(is_kept);
     let later = kept().filter(|row| row.time > last_trained).count();
@@ -139,8 +147,8 @@ mod tests {
     use super::*;
 
     /// Rows with these inputs. Their time follows from their index, and their label from their input: one in eight is positive.
-    fn rows(inputs: impl Iterator<Item = u64>, time: fn(u64) -> f64) -> Vec<Row> {
-        let row = |(input, index): (u64, u64)| Row {
+    fn rows(inputs: impl Iterator<Item = u64>, time: fn(u64) -> f64) -> Vec<LabelledRow> {
+        let row = |(input, index): (u64, u64)| LabelledRow {
             index,
             input,
             label: f64::from(Digest::of(&input.to_le_bytes()).hex().as_str() < "2"),
@@ -154,14 +162,14 @@ mod tests {
         f64::NEG_INFINITY
     }
 
-    fn held_out(mut rows: Vec<Row>, seen: &[Row]) -> Result<RowSet, String> {
+    fn held_out(mut rows: Vec<LabelledRow>, seen: &[LabelledRow]) -> Result<RowIndices, String> {
         let mut seen = vec![seen.to_vec()];
         group_copies(&mut rows, &mut seen);
         hold_out(rows.len(), &unseen(rows, seen))
     }
 
     /// Changes the inputs of every `nth` row.
-    fn changed(mut rows: Vec<Row>, nth: usize) -> Vec<Row> {
+    fn changed(mut rows: Vec<LabelledRow>, nth: usize) -> Vec<LabelledRow> {
         for row in rows.iter_mut().step_by(nth) {
             row.input += 1 << 32;
         }

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use bonfire_domain::ability;
-use bonfire_domain::admit::{Admitted, Data, Notices, Stage, Workers, admit, own_warnings};
+use bonfire_domain::admit::{Admitted, KnownData, Notices, Stage, Workers, admit, own_warnings};
 use bonfire_domain::dataset::{Column, DatasetManifest, parse_version};
 use bonfire_domain::origin::Origin;
 use bonfire_domain::placement::smallest_gpu;
@@ -136,7 +136,7 @@ pub async fn prepare(
         }
         data.dataset = format!("{name}@{}", manifest.version.short());
     }
-    let data = Data::of(&manifest, valid_manifest.as_ref());
+    let data = KnownData::of(&manifest, valid_manifest.as_ref());
     let workers = workers(client, &spec, own_class).await?;
     let mut admitted = admit_file(file, &spec, Some(data), &workers)?;
     fit_chosen_settings(&client.fleet, &spec, &mut admitted).await?;
@@ -209,7 +209,7 @@ fn note_conversions(client: &Client, dataset: &DatasetManifest) {
 pub fn admit_file(
     file: &SpecFile,
     spec: &Spec,
-    data: Option<Data<'_>>,
+    data: Option<KnownData<'_>>,
     workers: &Workers,
 ) -> Result<Admitted, Error> {
     let admitted = admit(spec, &Stage::Written, data, workers);

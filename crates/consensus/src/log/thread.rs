@@ -30,7 +30,7 @@ pub enum LogDone {
     Failed(LogError),
 }
 
-enum Job {
+enum LogRequest {
     Persist(Batch),
     StoreSnapshot(SnapshotFile),
     Stop,
@@ -40,7 +40,7 @@ enum Job {
 ///
 /// The queue needs no limit: `uncommitted_bytes_max` and the number of open messages of a leader already limit its size.
 pub struct LogThread {
-    jobs: Sender<Job>,
+    jobs: Sender<LogRequest>,
     thread: JoinHandle<()>,
 }
 
@@ -68,24 +68,24 @@ impl LogThread {
 
     /// Queues a batch. Never blocks.
     pub fn persist(&self, batch: Batch) {
-        self.send(Job::Persist(batch));
+        self.send(LogRequest::Persist(batch));
     }
 
     /// Queues a snapshot. Older entries are deleted after it is stored. Never blocks.
     pub fn store_snapshot(&self, snapshot: SnapshotFile) {
-        self.send(Job::StoreSnapshot(snapshot));
+        self.send(LogRequest::StoreSnapshot(snapshot));
     }
 
     /// Writes all queued batches and ends the thread. If the disk is full, it tries once more and then drops them; they were never
     /// acknowledged.
     pub fn stop(self) {
-        self.send(Job::Stop);
+        self.send(LogRequest::Stop);
         if self.thread.join().is_err() {
             tracing::error!("the log thread panicked");
         }
     }
 
-    fn send(&self, job: Job) {
+    fn send(&self, job: LogRequest) {
         // The thread only ends by itself after reporting `Failed`.
         let _ = self.jobs.send(job);
     }
@@ -94,7 +94,7 @@ impl LogThread {
 struct Writer {
     log: Box<dyn LogStore>,
     on_done: Box<dyn Fn(LogDone) + Send>,
-    queue: VecDeque<Job>,
+    queue: VecDeque<LogRequest>,
     /// The batches that are being written. They stay here while the disk is full.
     writing: Vec<Batch>,
     /// The time until the next attempt, while the disk is full.
@@ -103,13 +103,13 @@ struct Writer {
 }
 
 impl Writer {
-    fn run(mut self, jobs: &Receiver<Job>) {
+    fn run(mut self, jobs: &Receiver<LogRequest>) {
         self.write_all(jobs);
         self.log.close();
     }
 
     /// Writes jobs until the thread is stopped or the log has failed.
-    fn write_all(&mut self, jobs: &Receiver<Job>) {
+    fn write_all(&mut self, jobs: &Receiver<LogRequest>) {
         loop {
             self.wait(jobs);
             for job in jobs.try_iter() {
@@ -148,15 +148,15 @@ impl Writer {
         self.writing.is_empty() && self.queue.is_empty()
     }
 
-    fn enqueue(&mut self, job: Job) {
+    fn enqueue(&mut self, job: LogRequest) {
         match job {
-            Job::Stop => self.is_stopping = true,
+            LogRequest::Stop => self.is_stopping = true,
             job => self.queue.push_back(job),
         }
     }
 
     /// Waits until there is something to do: a new job, or another attempt on a full disk.
-    fn wait(&mut self, jobs: &Receiver<Job>) {
+    fn wait(&mut self, jobs: &Receiver<LogRequest>) {
         if self.is_stopping {
             return;
         }
@@ -174,12 +174,12 @@ impl Writer {
         } else {
             return;
         };
-        self.enqueue(job.unwrap_or(Job::Stop));
+        self.enqueue(job.unwrap_or(LogRequest::Stop));
     }
 
     fn write(&mut self) -> Result<LogDone, LogError> {
         if self.writing.is_empty()
-            && let Some(Job::StoreSnapshot(snapshot)) = self.queue.front()
+            && let Some(LogRequest::StoreSnapshot(snapshot)) = self.queue.front()
         {
             let index = snapshot.index();
             self.log.store_snapshot(snapshot)?;
@@ -188,12 +188,12 @@ impl Writer {
             return Ok(LogDone::SnapshotStored(index));
         }
         let mut bytes: u64 = self.writing.iter().map(Batch::bytes).sum();
-        while let Some(Job::Persist(batch)) = self.queue.front() {
+        while let Some(LogRequest::Persist(batch)) = self.queue.front() {
             bytes += batch.bytes();
             if !self.writing.is_empty() && bytes > APPEND_BYTES_MAX {
                 break;
             }
-            if let Some(Job::Persist(batch)) = self.queue.pop_front() {
+            if let Some(LogRequest::Persist(batch)) = self.queue.pop_front() {
                 self.writing.push(batch);
             }
         }

@@ -20,7 +20,7 @@ use crate::source::{RawChunk, RawColumn};
 
 /// How the images of a column are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Images {
+pub(crate) enum ImageReadOptions {
     /// Texts are names of files, relative to the table.
     OfSource,
     /// Texts are base64. A request must never name a file of the server.
@@ -93,7 +93,7 @@ pub(super) fn to_images(
     raw: &RawColumn,
     plan: &ColumnPlan,
     chunk: &RawChunk,
-    images: Images,
+    images: ImageReadOptions,
     invalid_rows: &mut InvalidRows,
 ) -> RowResult<ArrayRef> {
     let arrays;
@@ -106,7 +106,8 @@ pub(super) fn to_images(
                 .collect()
         }
         RawColumn::Json(values) => {
-            let is_no_name = |value: &Value| matches!(images, Images::OfSource) && value == "";
+            let is_no_name =
+                |value: &Value| matches!(images, ImageReadOptions::OfSource) && value == "";
             let cell = |value| json_cell(value).filter(|_| !is_no_name(value));
             values.iter().map(cell).collect()
         }
@@ -153,7 +154,7 @@ fn json_cell(value: &Value) -> Option<Cell<'_>> {
 fn read<'a>(
     cell: &'a Cell<'a>,
     source: &Path,
-    images: Images,
+    images: ImageReadOptions,
     is_checked: bool,
 ) -> Result<Cow<'a, [u8]>, String> {
     let check = |bytes: Cow<'a, [u8]>| {
@@ -164,10 +165,10 @@ fn read<'a>(
         Ok(bytes)
     };
     match (cell, images) {
-        (_, Images::Unread) => Ok(Cow::default()),
+        (_, ImageReadOptions::Unread) => Ok(Cow::default()),
         (Cell::Bytes(bytes), _) => check(Cow::Borrowed(*bytes)),
-        (Cell::Text(text), Images::OfRequest) => check(from_base64(text)?.into()),
-        (Cell::Text(name), Images::OfSource) => {
+        (Cell::Text(text), ImageReadOptions::OfRequest) => check(from_base64(text)?.into()),
+        (Cell::Text(name), ImageReadOptions::OfSource) => {
             let read = read_file(source, name).and_then(|bytes| check(bytes.into()));
             read.map_err(|problem| format!("{}: {problem}", excerpt(name)))
         }

@@ -48,7 +48,7 @@ pub(super) fn written_list(text: &str) -> Option<Value> {
 
 /// The lists of a column that are not missing, each with its row. `None` if a list is empty or contains anything but numbers.
 pub(super) fn number_lists(array: &ArrayRef) -> Vec<(usize, Option<NumberList>)> {
-    let images = Images::of(array).ok();
+    let images = ImageValues::of(array).ok();
     let list = |row: usize| {
         let images = images.as_ref()?;
         let length = images.range(row).len();
@@ -156,7 +156,7 @@ pub(super) fn pixels(raw: &RawColumn, plan: &ColumnPlan) -> RowResult<ArrayRef> 
             }
         }
         RawColumn::Array(array) => {
-            let images = Images::of(array)?;
+            let images = ImageValues::of(array)?;
             for row in 0..array.len() {
                 if array.is_null(row) {
                     out.append_null();
@@ -185,14 +185,14 @@ fn list(value: &Value) -> Result<&Vec<Value>, String> {
 }
 
 /// The numbers of all images in an array, one image after the other, and the offsets at which the images begin.
-struct Images {
+struct ImageValues {
     values: ArrayRef,
     offsets: OffsetBuffer<i64>,
     has_byte_pixels: bool,
 }
 
-impl Images {
-    fn of(array: &ArrayRef) -> RowResult<Images> {
+impl ImageValues {
+    fn of(array: &ArrayRef) -> RowResult<ImageValues> {
         match array.data_type() {
             DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
                 let has_byte_pixels = *item.data_type() == DataType::UInt8;
@@ -204,7 +204,7 @@ impl Images {
                 let item = Arc::new(Field::new("item", pixel, true));
                 let lists = cast_checked(array, &DataType::LargeList(item))?;
                 let lists = lists.as_list::<i64>();
-                Ok(Images {
+                Ok(ImageValues {
                     values: lists.values().clone(),
                     offsets: lists.offsets().clone(),
                     has_byte_pixels,
@@ -217,13 +217,13 @@ impl Images {
                 let binary = cast_checked(array, &DataType::LargeBinary)?;
                 let binary = binary.as_binary::<i64>();
                 let values = ScalarBuffer::from(binary.values().clone());
-                Ok(Images {
+                Ok(ImageValues {
                     values: Arc::new(UInt8Array::new(values, None)),
                     offsets: binary.offsets().clone(),
                     has_byte_pixels: true,
                 })
             }
-            DataType::Dictionary(_, value) => Images::of(&cast_checked(array, value)?),
+            DataType::Dictionary(_, value) => ImageValues::of(&cast_checked(array, value)?),
             other => Err((0, format!("{other} cannot be an image"))),
         }
     }

@@ -9,7 +9,7 @@ use bonfire_spec::id::Digest;
 
 use super::journal::{FrameWriter, Known, read_journal};
 use super::listing::Listing;
-use super::packer::{Job, Packer, Step, Tally, Unsaved};
+use super::packer::{FileAction, Packer, Tally, Unsaved, UploadRequest};
 use super::part::{Entries, Entry, Stored, encode, entries_of};
 use super::rows::RowProblems;
 use super::{Pack, Source, Store, in_place, stamp};
@@ -66,7 +66,7 @@ pub struct Import<'a> {
 }
 
 #[derive(Debug)]
-pub struct Imported {
+pub struct ImportedFiles {
     /// All its blobs are uploaded.
     pub manifest: DatasetManifest,
     /// The files that had to be read.
@@ -80,7 +80,10 @@ impl Import<'_> {
     ///
     /// # Errors
     /// Those of the source and the store; no files or too many; a file that keeps changing; [`DataError::Cancelled`].
-    pub fn run(&self, progress: &mut dyn FnMut(Progress) -> bool) -> Result<Imported, DataError> {
+    pub fn run(
+        &self,
+        progress: &mut dyn FnMut(Progress) -> bool,
+    ) -> Result<ImportedFiles, DataError> {
         self.run_with(LIMITS, progress)
     }
 
@@ -88,7 +91,7 @@ impl Import<'_> {
         &self,
         limits: Limits,
         progress: &mut dyn FnMut(Progress) -> bool,
-    ) -> Result<Imported, DataError> {
+    ) -> Result<ImportedFiles, DataError> {
         let mut report = |now| progress(now).then_some(()).ok_or(DataError::Cancelled);
         let mut on_listed = |done| report(Progress::Rows { done, total: None });
         let listing = Listing::of(self.source, self.scratch, limits.run_files, &mut on_listed)?;
@@ -146,7 +149,7 @@ impl Import<'_> {
         }
         let (manifest, problems) = self.write_index(limits, &mut || on_read(total))?;
         warnings.extend(problems.warnings());
-        Ok(Imported {
+        Ok(ImportedFiles {
             manifest,
             read_files: tally.read_files,
             read_bytes: tally.read_bytes,
@@ -278,7 +281,7 @@ fn pack_all(
                 && !old.file.lacks_lines()
         };
         steps.push(match earlier.iter().position(is_same) {
-            Some(same) => Step::Keep(earlier.swap_remove(same)),
+            Some(same) => FileAction::Keep(earlier.swap_remove(same)),
             None => {
                 // Files in place are not held in memory. Their sizes only decide how often progress is shown.
                 bytes += if !packer.is_in_place {
@@ -288,7 +291,7 @@ fn pack_all(
                 } else {
                     0
                 };
-                Step::Read(file, earlier)
+                FileAction::Read(file, earlier)
             }
         });
         if steps.len() == BATCH_FILES_MAX || bytes >= packer.limits.pack_bytes {
@@ -302,16 +305,16 @@ fn pack_all(
 }
 
 fn do_jobs(
-    queue: Receiver<Job>,
+    queue: Receiver<UploadRequest>,
     store: &dyn Store,
     mut journal: FrameWriter,
 ) -> Result<(), DataError> {
     for job in queue {
         match job {
-            Job::Upload(pack) => {
+            UploadRequest::Upload(pack) => {
                 store.put(pack)?;
             }
-            Job::Record(entries) => journal.add(&encode(entries)?)?,
+            UploadRequest::Record(entries) => journal.add(&encode(entries)?)?,
         }
     }
     Ok(())

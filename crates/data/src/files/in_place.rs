@@ -63,7 +63,7 @@ pub(super) fn describe(source: &dyn Source, file: &Listed) -> Result<(Entry, u64
     if is_parquet(&file.path) {
         stored.pieces = row_groups(file.bytes, read)?;
     }
-    let mut content = Content {
+    let mut content = SourceContent {
         read,
         left: 0..file.bytes,
         error: None,
@@ -82,13 +82,13 @@ pub(super) fn describe(source: &dyn Source, file: &Listed) -> Result<(Entry, u64
 }
 
 /// Keeps the error of the source, which a parser would take for damage.
-struct Content<F> {
+struct SourceContent<F> {
     read: F,
     left: Range<u64>,
     error: Option<DataError>,
 }
 
-impl<F: Fn(u64, &mut [u8]) -> Result<bool, DataError>> Read for Content<F> {
+impl<F: Fn(u64, &mut [u8]) -> Result<bool, DataError>> Read for SourceContent<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = (self.left.end - self.left.start).min(buffer.len() as u64) as usize;
         if count > 0

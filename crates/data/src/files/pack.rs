@@ -31,7 +31,7 @@ pub struct Span {
 
 /// The checksums of a pack.
 #[derive(Clone, Debug)]
-pub struct Checksums(Vec<u8>);
+pub struct PackChecksums(Vec<u8>);
 
 impl Pack {
     /// Appends the checksums to the data, which makes it the content of the blob.
@@ -51,7 +51,7 @@ impl Pack {
         }
     }
 
-    /// Where the blob has the bytes for [`Checksums::new`].
+    /// Where the blob has the bytes for [`PackChecksums::new`].
     pub fn checksums_range(&self) -> Range<u64> {
         self.data_bytes..self.blob.bytes
     }
@@ -72,10 +72,10 @@ impl Span {
     }
 }
 
-impl Checksums {
+impl PackChecksums {
     /// `None` if the bytes are damaged.
-    pub fn new(pack: &Pack, bytes: Vec<u8>) -> Option<Checksums> {
-        (Digest::of(&bytes) == pack.checksums).then_some(Checksums(bytes))
+    pub fn new(pack: &Pack, bytes: Vec<u8>) -> Option<PackChecksums> {
+        (Digest::of(&bytes) == pack.checksums).then_some(PackChecksums(bytes))
     }
 
     /// The bytes of a span; `None` if they are damaged.

@@ -21,14 +21,14 @@ const READS_MAX: usize = 4;
 const RANGES: u64 = 8;
 
 /// What the thread that uploads has to do, in this order.
-pub(super) enum Job {
+pub(super) enum UploadRequest {
     Upload(Vec<u8>),
     /// Appends files to the journal. Their packs came before.
     Record(Vec<Entry>),
 }
 
 /// What has to be done for a file.
-pub(super) enum Step {
+pub(super) enum FileAction {
     Keep(Entry),
     /// With the entries that earlier imports have for its path.
     Read(Listed, Vec<Entry>),
@@ -52,7 +52,7 @@ pub(super) struct Packer<'a> {
     pub pool: &'a ThreadPool,
     pub limits: Limits,
     pub is_in_place: bool,
-    pub jobs: SyncSender<Job>,
+    pub jobs: SyncSender<UploadRequest>,
     /// Gets [`Tally::done_bytes`].
     pub progress: &'a mut dyn FnMut(u64) -> Result<(), DataError>,
     pub tally: Tally,
@@ -70,39 +70,41 @@ pub(super) struct Unsaved {
 
 impl Packer<'_> {
     /// Adds the next files. The small ones are read at the same time.
-    pub fn add(&mut self, steps: Vec<Step>) -> Result<(), DataError> {
+    pub fn add(&mut self, steps: Vec<FileAction>) -> Result<(), DataError> {
         if self.is_in_place {
             return self.add_in_place(steps);
         }
         let source = self.source;
         let limits = self.limits;
-        let read = |step: &Step| match step {
-            Step::Read(file, _) if file.bytes <= limits.small_bytes => read_small(source, file),
+        let read = |step: &FileAction| match step {
+            FileAction::Read(file, _) if file.bytes <= limits.small_bytes => {
+                read_small(source, file)
+            }
             _ => Ok(None),
         };
         let contents: Result<Vec<_>, DataError> =
             self.pool.install(|| steps.par_iter().map(read).collect());
         for (step, content) in steps.into_iter().zip(contents?) {
             match (step, content) {
-                (Step::Keep(entry), _) => self.push(entry)?,
-                (Step::Read(_, earlier), Some((entry, bytes))) => {
+                (FileAction::Keep(entry), _) => self.push(entry)?,
+                (FileAction::Read(_, earlier), Some((entry, bytes))) => {
                     self.add_small(entry, bytes, earlier)?
                 }
-                (Step::Read(file, earlier), None) => self.add_alone(file, earlier)?,
+                (FileAction::Read(file, earlier), None) => self.add_alone(file, earlier)?,
             }
         }
         (self.progress)(self.tally.done_bytes)
     }
 
-    fn add_in_place(&mut self, steps: Vec<Step>) -> Result<(), DataError> {
+    fn add_in_place(&mut self, steps: Vec<FileAction>) -> Result<(), DataError> {
         let source = self.source;
         let describe = |step| match step {
-            Step::Keep(entry) => Ok(Some((entry, 0))),
+            FileAction::Keep(entry) => Ok(Some((entry, 0))),
             // In a bucket, an empty object that cannot be found is the mark of a folder.
-            Step::Read(file, _) if file.bytes == 0 && source.find(&file.path)?.is_none() => {
+            FileAction::Read(file, _) if file.bytes == 0 && source.find(&file.path)?.is_none() => {
                 Ok(None)
             }
-            Step::Read(file, _) => in_place::describe(source, &file).map(Some),
+            FileAction::Read(file, _) => in_place::describe(source, &file).map(Some),
         };
         let described: Result<Vec<_>, DataError> = self
             .pool
@@ -220,7 +222,7 @@ impl Packer<'_> {
         } = std::mem::take(&mut self.unsaved);
         if !pack.is_empty() {
             let sealed = Pack::seal(&mut pack);
-            self.send(Job::Upload(pack))?;
+            self.send(UploadRequest::Upload(pack))?;
             let is_in_it = |entry: &&mut Entry| entry.file.bytes > 0 && entry.packs.is_empty();
             for entry in entries.iter_mut().filter(is_in_it) {
                 entry.packs = vec![sealed];
@@ -237,12 +239,12 @@ impl Packer<'_> {
         if entries.is_empty() {
             Ok(())
         } else {
-            self.send(Job::Record(entries))
+            self.send(UploadRequest::Record(entries))
         }
     }
 
     /// If the thread that uploads has ended, it has the reason.
-    fn send(&self, job: Job) -> Result<(), DataError> {
+    fn send(&self, job: UploadRequest) -> Result<(), DataError> {
         self.jobs.send(job).map_err(|_| DataError::Cancelled)
     }
 }
@@ -324,7 +326,7 @@ impl LargeFile<'_, '_> {
             self.unparsed = Cursor::new(data.clone());
         }
         self.packs.push(Pack::seal(&mut data));
-        self.packer.send(Job::Upload(data))?;
+        self.packer.send(UploadRequest::Upload(data))?;
         (self.packer.progress)(self.packer.tally.done_bytes + self.offset)?;
         Ok(true)
     }

@@ -84,9 +84,9 @@ impl World {
     fn import_from(
         &self,
         source: &dyn Source,
-        earlier: Option<&Imported>,
+        earlier: Option<&ImportedFiles>,
         journals: &[PathBuf],
-    ) -> Result<Imported, DataError> {
+    ) -> Result<ImportedFiles, DataError> {
         let import = Import {
             source,
             store: self,
@@ -106,11 +106,11 @@ impl World {
         Folder::new(&self.path("")).unwrap()
     }
 
-    fn import(&self, earlier: Option<&Imported>) -> Imported {
+    fn import(&self, earlier: Option<&ImportedFiles>) -> ImportedFiles {
         self.import_from(&self.source(), earlier, &[]).unwrap()
     }
 
-    fn index(&self, imported: &Imported) -> Index {
+    fn index(&self, imported: &ImportedFiles) -> Index {
         let mut index = Index::default();
         for part in &tree(imported).index {
             index.add_part(&self.get(*part).unwrap()).unwrap();
@@ -120,7 +120,7 @@ impl World {
 
     /// Reads all files in both ways: in checked ranges, and from whole packs.
     #[track_caller]
-    fn check(&self, imported: &Imported, expected: &Files) {
+    fn check(&self, imported: &ImportedFiles, expected: &Files) {
         let index = self.index(imported);
         assert!(
             index
@@ -147,13 +147,14 @@ impl World {
     fn read(&self, span: &Span) -> Option<Vec<u8>> {
         let blob = self.get(span.pack.blob).unwrap();
         let range = |range: std::ops::Range<u64>| &blob[range.start as usize..range.end as usize];
-        let checksums = Checksums::new(&span.pack, range(span.pack.checksums_range()).to_vec())?;
+        let checksums =
+            PackChecksums::new(&span.pack, range(span.pack.checksums_range()).to_vec())?;
         let bytes = checksums.check(span, range(span.checked_range()));
         bytes.map(<[u8]>::to_vec)
     }
 }
 
-fn tree(imported: &Imported) -> &bonfire_spec::dataset::FileTree {
+fn tree(imported: &ImportedFiles) -> &bonfire_spec::dataset::FileTree {
     imported.manifest.tree.as_ref().unwrap()
 }
 

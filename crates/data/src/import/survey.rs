@@ -6,7 +6,7 @@ use bonfire_spec::dataset::{BLOCK_ROWS, Column};
 use bonfire_spec::validate::Rows;
 
 use super::{Peek, infer_from_block};
-use crate::convert::{Images, Schema};
+use crate::convert::{ImageReadOptions, Schema};
 use crate::error::DataError;
 use crate::notice::Notice;
 use crate::options::ImportOptions;
@@ -122,7 +122,7 @@ fn read_sample(
         .map(|(chunk, _)| chunk)
         .collect();
     let mut schema = infer_from_block(reader, &mut block)?.finish(reader, options)?;
-    schema.images = Images::Unread;
+    schema.images = ImageReadOptions::Unread;
     let batch = schema.convert(block, Some(reader.log()))?;
     Ok((reservoir.seen, schema, RowSample(batch)))
 }

@@ -13,7 +13,7 @@ use bonfire_spec::dataset::{
 use bonfire_spec::id::Digest;
 
 use super::features::{append, feature_piece_keys, piece_rows};
-use super::images::Images;
+use super::images::ImagePreparation;
 use crate::blob::{Output, OutputDir};
 use crate::block_reader::BlobPath;
 use crate::error::DataError;
@@ -24,7 +24,7 @@ use crate::remote::BlobReader;
 const PARTS_MAX: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum PrepareStep {
     /// Decodes the images in a file of the dataset.
     Decode,
     /// Decides which rows are for training, validation and test. It has one part, which reads no images.
@@ -37,7 +37,7 @@ pub enum Step {
 
 /// A part of the first step that has no results yet.
 #[derive(Clone, Copy)]
-pub struct Part<'a> {
+pub struct PendingPart<'a> {
     /// For each earlier step, those of all its parts.
     pub results: &'a [Vec<String>],
     pub number: usize,
@@ -48,7 +48,7 @@ pub struct Division<'a> {
     dataset: &'a DatasetManifest,
     preparation: &'a Preparation,
     /// `None` if features are computed.
-    images: Option<Images<'a>>,
+    images: Option<ImagePreparation<'a>>,
 }
 
 impl<'a> Division<'a> {
@@ -61,7 +61,7 @@ impl<'a> Division<'a> {
         let images = match preparation.fixed_encoding()? {
             _ if preparation.computes_features() => None,
             Encoding::EncodedImage { .. } if preparation.sources_of_features().is_empty() => {
-                Some(Images::of(dataset, valid, preparation)?)
+                Some(ImagePreparation::of(dataset, valid, preparation)?)
             }
             _ => return None,
         };
@@ -73,10 +73,10 @@ impl<'a> Division<'a> {
         (division.parts(&[]).ok()? > 1).then_some(division)
     }
 
-    pub fn steps(&self) -> &'static [Step] {
+    pub fn steps(&self) -> &'static [PrepareStep] {
         match self.images {
-            Some(_) => &[Step::Decode, Step::Split, Step::Write],
-            None => &[Step::Features],
+            Some(_) => &[PrepareStep::Decode, PrepareStep::Split, PrepareStep::Write],
+            None => &[PrepareStep::Features],
         }
     }
 
@@ -100,7 +100,7 @@ impl<'a> Division<'a> {
     ///
     /// # Errors
     /// A result is invalid.
-    pub fn inputs(&self, part: Part<'_>) -> Result<Vec<DatasetFile>, DataError> {
+    pub fn inputs(&self, part: PendingPart<'_>) -> Result<Vec<DatasetFile>, DataError> {
         Ok(match (&self.images, part.results) {
             (None, _) => {
                 let size = piece_rows(self.dataset.rows);
@@ -108,7 +108,7 @@ impl<'a> Division<'a> {
                 files_with(self.dataset, first..first + size)
             }
             (Some(images), []) => images.share(part.number)?.files.to_vec(),
-            (Some(_), [decoded]) => Images::other_columns(decoded)?,
+            (Some(_), [decoded]) => ImagePreparation::other_columns(decoded)?,
             (Some(_), _) => Vec::new(),
         })
     }
@@ -119,7 +119,7 @@ impl<'a> Division<'a> {
         keys.get(number).copied().filter(|_| self.images.is_none())
     }
 
-    /// Does a part of another step than [`Step::Features`], and returns its result.
+    /// Does a part of another step than [`PrepareStep::Features`], and returns its result.
     ///
     /// - `blob`: finds its [`Division::inputs`].
     /// - `blobs`: reads what earlier steps have written.
@@ -128,7 +128,7 @@ impl<'a> Division<'a> {
     /// Those of [`super::prepare`].
     pub fn run(
         &self,
-        part: Part<'_>,
+        part: PendingPart<'_>,
         blob: BlobPath<'_>,
         blobs: &dyn BlobReader,
         out: impl Into<Output>,

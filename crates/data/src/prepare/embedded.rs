@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bonfire_spec::BatchInput;
 use bonfire_spec::dataset::{Embedded, Encoding, InputShape, Preparation};
 
-use super::Job;
+use super::PrepareRequest;
 use super::encode::Encoder;
 use crate::arrow::array::RecordBatch;
 use crate::block::Values;
@@ -26,7 +26,7 @@ pub(super) fn is_empty(values: &Values<'_>, row: usize) -> bool {
         || matches!(values, Values::Texts(texts) if is_blank(texts.value(row).trim()))
 }
 
-impl Job<'_> {
+impl PrepareRequest<'_> {
     /// The stored features of a cell; `None` if it is empty.
     ///
     /// - `source`: the index of its column in `embed`.

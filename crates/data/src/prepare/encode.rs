@@ -9,7 +9,7 @@ use rayon::prelude::*;
 use crate::block::Values;
 use crate::block_reader::BlobPath;
 use crate::error::DataError;
-use crate::input_format::Span;
+use crate::input_format::ColumnInputs;
 use crate::nulls::{Missing, NullValues};
 use crate::picture;
 use crate::tokenizer::Tokenizer;
@@ -147,8 +147,9 @@ impl Encoder {
 
     /// Makes the rows of a table those of [`crate::input_format::InputFormat::Indexed`].
     pub fn index_categories(&mut self) {
-        let has_index =
-            |column: &ColumnEncoder| matches!(Span::of(&column.encoding), Span::OneHot(_));
+        let has_index = |column: &ColumnEncoder| {
+            matches!(ColumnInputs::of(&column.encoding), ColumnInputs::OneHot(_))
+        };
         if !self.columns.iter().any(has_index) {
             return;
         }
@@ -156,7 +157,7 @@ impl Encoder {
         for column in &mut self.columns {
             column.offset = self.bytes;
             column.is_indexed = has_index(column);
-            self.bytes += Span::of(&column.encoding).bytes();
+            self.bytes += ColumnInputs::of(&column.encoding).bytes();
         }
     }
 

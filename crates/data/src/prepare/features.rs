@@ -16,7 +16,7 @@ use bonfire_spec::id::Digest;
 
 use super::columns::column_index;
 use super::encode::Encoder;
-use super::part::{Checksums, PartWriter};
+use super::part::{ChecksumBlobs, PartWriter};
 use super::report;
 use crate::arrow::array::RecordBatch;
 use crate::blob::{Output, OutputDir};
@@ -132,7 +132,7 @@ fn prepare_pieces(
         valid: no_rows(),
         test: None,
         encodings,
-        checksums: Checksums::new(),
+        checksums: ChecksumBlobs::new(),
     };
     let mut whole = empty.clone();
     let keys = feature_piece_keys(preparation, dataset.rows).into_iter();
@@ -154,7 +154,9 @@ fn prepare_pieces(
         let mut out = OutputDir::open(out.clone())?;
         let mut writer = PartWriter::new(empty.row_bytes);
         let end = skipped + whole.train.rows + size;
-        while let Some(Decoded { first, rows, input }) = current.take_if(|next| next.first < end) {
+        while let Some(DecodedBatch { first, rows, input }) =
+            current.take_if(|next| next.first < end)
+        {
             let slice = slices.next()?;
             let mut next = None;
             let computed = rayon::in_place_scope(|scope| {
@@ -249,14 +251,14 @@ struct Decoder {
     width: u32,
 }
 
-struct Decoded {
+struct DecodedBatch {
     first: u64,
     rows: usize,
     input: BatchInput,
 }
 
 impl Decoder {
-    fn decode(&self, (first, block): &Slice) -> Result<Decoded, DataError> {
+    fn decode(&self, (first, block): &Slice) -> Result<DecodedBatch, DataError> {
         let Decoder { encoder, name, .. } = self;
         let values = Values::of(block, 0, self.width).ok_or_else(|| {
             DataError::request(format!("column {name} is stored in the wrong type"))
@@ -264,7 +266,7 @@ impl Decoder {
         let mut bytes = vec![0; block.num_rows() * encoder.bytes];
         let encoded = encoder.encode(0, &values, |_| true, &mut bytes, encoder.bytes);
         encoded.map_err(|(row, problem)| DataError::value(first + row as u64, name, problem))?;
-        Ok(Decoded {
+        Ok(DecodedBatch {
             first: *first,
             rows: block.num_rows(),
             input: self.format.read(&bytes, encoder.bytes),

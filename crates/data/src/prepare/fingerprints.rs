@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hash, Hasher};
 use bonfire_spec::dataset::{DatasetManifest, Preparation};
 use bonfire_spec::spec::{SplitBy, Task};
 
-use super::Job;
+use super::PrepareRequest;
 use super::columns::{InputColumns, same_columns, text_column};
 use super::rows::{count, select};
 use super::selection::{Selection, scan};
@@ -31,7 +31,7 @@ pub fn fingerprints(
     preparation: &Preparation,
     blob: BlobPath<'_>,
 ) -> Result<Fingerprints, DataError> {
-    let job = Job {
+    let job = PrepareRequest {
         dataset,
         preparation,
         blob,
@@ -54,7 +54,7 @@ pub fn fingerprints(
     let (label_column, input, selection) = select(&job)?;
     let (label, splitter) = count(&job, &selection, &input, label_column, &mut |_| true)?;
     let mut found = Fingerprints::default();
-    let mut add = |job: &Job<'_>, selection: &Selection, mut splitter: Splitter| {
+    let mut add = |job: &PrepareRequest<'_>, selection: &Selection, mut splitter: Splitter| {
         let mut hashed = selection.features.clone();
         hashed.extend(matches!(input, InputColumns::Table(_)).then_some(selection.label));
         scan(job, selection, 0, &mut |_| true, |first, values, rows| {
@@ -75,7 +75,7 @@ pub fn fingerprints(
     };
     add(&job, &selection, splitter)?;
     if let Some(valid) = valid {
-        let job = Job {
+        let job = PrepareRequest {
             dataset: valid,
             ..job
         };

@@ -21,9 +21,9 @@ use rayon::prelude::*;
 
 use super::division::{files_per_part, invalid};
 use super::encode::Encoder;
-use super::part::{Checksums, PartWriter, rows_per_file};
+use super::part::{ChecksumBlobs, PartWriter, rows_per_file};
 use super::ranges::StoredRows;
-use super::{Job, report, rows};
+use super::{PrepareRequest, report, rows};
 use crate::arrow::array::{Array, AsArray, LargeBinaryArray, RecordBatch};
 use crate::blob::OutputDir;
 use crate::block::Values;
@@ -38,11 +38,11 @@ pub(super) const NUMBER_WIDTH: u32 = 2;
 const NUMBER_BYTES: usize = 8;
 
 /// The result of decoding: the pixels, their checksums, and the file without images.
-type Decoded = (PreparedPart, Checksums, DatasetFile);
+type DecodedImages = (PreparedPart, ChecksumBlobs, DatasetFile);
 /// The result of writing: files with the index of their part (train, valid or test), and their checksums.
-type Written = (Vec<(usize, DatasetFile)>, Checksums);
+type Written = (Vec<(usize, DatasetFile)>, ChecksumBlobs);
 
-pub(super) struct Images<'a> {
+pub(super) struct ImagePreparation<'a> {
     dataset: &'a DatasetManifest,
     valid: Option<&'a DatasetManifest>,
     preparation: &'a Preparation,
@@ -61,19 +61,19 @@ pub(super) struct Share<'a> {
 /// A prepared file: the index of its part, and its rows there.
 pub(super) type Stretch = (usize, Range<u64>);
 
-impl<'a> Images<'a> {
+impl<'a> ImagePreparation<'a> {
     /// `None` if a dataset lacks the images. Preparing it in one go says what is wrong.
     pub fn of(
         dataset: &'a DatasetManifest,
         valid: Option<&'a DatasetManifest>,
         preparation: &'a Preparation,
-    ) -> Option<Images<'a>> {
+    ) -> Option<ImagePreparation<'a>> {
         let encoding = preparation.fixed_encoding()?;
         let input = encoding.input()?;
         let is_image = |c: &Column| c.name == encoding.column() && c.has_encoded_images();
         let mut datasets = valid.into_iter().chain([dataset]);
         let has_images = datasets.all(|one| one.columns.iter().any(is_image));
-        has_images.then(|| Images {
+        has_images.then(|| ImagePreparation {
             image_bytes: Encoder::new(std::slice::from_ref(&encoding), &input).bytes,
             dataset,
             valid,
@@ -128,9 +128,9 @@ impl<'a> Images<'a> {
             next = blocks.next()?;
         }
         copy.close().map_err(failed)?;
-        let mut checksums = Checksums::new();
+        let mut checksums = ChecksumBlobs::new();
         let pixels = pixels.finish(out, &mut checksums)?;
-        let decoded: Decoded = (pixels, checksums, out.finish(copy_blob, rows)?);
+        let decoded: DecodedImages = (pixels, checksums, out.finish(copy_blob, rows)?);
         serde_json::to_string(&decoded).map_err(|_| invalid())
     }
 
@@ -182,7 +182,7 @@ impl<'a> Images<'a> {
         out: &mut OutputDir,
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<String, DataError> {
-        let copies = Images::other_columns(decoded)?;
+        let copies = ImagePreparation::other_columns(decoded)?;
         let copies = copies.split_at_checked(shares_of(self.dataset).count());
         let (of_dataset, of_valid) = copies.ok_or_else(invalid)?;
         let with_files = |dataset: &DatasetManifest, files: &[DatasetFile]| DatasetManifest {
@@ -190,7 +190,7 @@ impl<'a> Images<'a> {
             ..dataset.clone()
         };
         let valid = self.valid.map(|valid| with_files(valid, of_valid));
-        let job = Job {
+        let job = PrepareRequest {
             dataset: &with_files(self.dataset, of_dataset),
             preparation: self.preparation,
             blob,
@@ -226,7 +226,7 @@ impl<'a> Images<'a> {
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<String, DataError> {
         let mut pixel_files = Vec::new();
-        let mut checksums = Checksums::new();
+        let mut checksums = ChecksumBlobs::new();
         for result in decoded {
             let (pixels, of_pixels, _) = read_decoded(result)?;
             pixel_files.extend(pixels.files);
@@ -277,7 +277,7 @@ impl<'a> Images<'a> {
         written: &[String],
     ) -> Result<PreparedManifest, DataError> {
         let mut files = Vec::new();
-        let mut checksums = Checksums::new();
+        let mut checksums = ChecksumBlobs::new();
         for result in written {
             let one: Written = serde_json::from_str(result).map_err(|_| invalid())?;
             files.extend(one.0);
@@ -337,6 +337,6 @@ fn parts(manifest: &PreparedManifest) -> impl Iterator<Item = &PreparedPart> {
         .chain(&manifest.test)
 }
 
-fn read_decoded(result: &str) -> Result<Decoded, DataError> {
+fn read_decoded(result: &str) -> Result<DecodedImages, DataError> {
     serde_json::from_str(result).map_err(|_| invalid())
 }

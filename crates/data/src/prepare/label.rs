@@ -14,18 +14,18 @@ use crate::number;
 const CLASSES_MAX: usize = 65_536;
 
 /// Counts the usable rows for each value of the label.
-pub(super) enum Counts {
+pub(super) enum LabelCounts {
     Classes(ValueMap<u64>),
     Value { rows: u64 },
 }
 
 /// What is known about the label after the first pass.
 pub(super) enum Label {
-    Classes(Classes),
+    Classes(LabelClasses),
     Value { rows: u64 },
 }
 
-pub(super) struct Classes {
+pub(super) struct LabelClasses {
     pub names: Vec<String>,
     rows: Vec<u64>,
     /// The class of each value of the label.
@@ -34,12 +34,12 @@ pub(super) struct Classes {
     categories: Box<Categories>,
 }
 
-impl Counts {
-    pub fn new(has_classes: bool) -> Counts {
+impl LabelCounts {
+    pub fn new(has_classes: bool) -> LabelCounts {
         if has_classes {
-            Counts::Classes(ValueMap::default())
+            LabelCounts::Classes(ValueMap::default())
         } else {
-            Counts::Value { rows: 0 }
+            LabelCounts::Value { rows: 0 }
         }
     }
 
@@ -49,13 +49,13 @@ impl Counts {
     /// The value is not a finite number, or there are too many classes.
     pub fn add(&mut self, label: &Values<'_>, row: usize) -> Result<(), String> {
         match self {
-            Counts::Value { rows } => {
+            LabelCounts::Value { rows } => {
                 if let Values::Numbers(numbers) = label {
                     finite(numbers.value(row))?;
                 }
                 *rows += 1;
             }
-            Counts::Classes(counts) => {
+            LabelCounts::Classes(counts) => {
                 counts.count(label, row)?;
                 if counts.numbers.len() > CLASSES_MAX {
                     return Err(format!(
@@ -78,9 +78,11 @@ impl Counts {
     /// There are no rows, only one class, or a class with too few rows.
     pub fn finish(self, column: &str, needs_both: bool) -> Result<Label, DataError> {
         let (numbers, texts) = match self {
-            Counts::Value { rows: 0 } => return Err(DataError::request("split: no usable rows")),
-            Counts::Value { rows } => return Ok(Label::Value { rows }),
-            Counts::Classes(ValueMap { numbers, texts }) => (numbers, texts),
+            LabelCounts::Value { rows: 0 } => {
+                return Err(DataError::request("split: no usable rows"));
+            }
+            LabelCounts::Value { rows } => return Ok(Label::Value { rows }),
+            LabelCounts::Classes(ValueMap { numbers, texts }) => (numbers, texts),
         };
         let name = |bits: &u64| number::text(f64::from_bits(*bits));
         let mut counts: BTreeMap<String, u64> = merge_spellings(&texts);
@@ -113,7 +115,7 @@ impl Counts {
         let texts = texts.into_keys().filter_map(class).collect();
         let class = |bits: &u64| Some((*bits, categories.find(&name(bits))?));
         let numbers = numbers.keys().filter_map(class).collect();
-        Ok(Label::Classes(Classes {
+        Ok(Label::Classes(LabelClasses {
             names,
             rows,
             indices: ValueMap { numbers, texts },

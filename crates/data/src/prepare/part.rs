@@ -11,7 +11,7 @@ use crate::checksums::{ChecksumWriter, UNCHECKED_BYTES_MAX};
 use crate::error::DataError;
 
 /// Blobs with checksums, by the digest of their file.
-pub(super) type Checksums = BTreeMap<Digest, BlobRef>;
+pub(super) type ChecksumBlobs = BTreeMap<Digest, BlobRef>;
 
 /// The rows in each file of a part, except for the last one.
 pub(super) fn rows_per_file(row_bytes: u64) -> u64 {
@@ -25,7 +25,7 @@ pub(super) struct PartWriter {
     open: Option<(BlobWriter, u64)>,
     open_checksums: ChecksumWriter,
     files: Vec<DatasetFile>,
-    checksums: Checksums,
+    checksums: ChecksumBlobs,
 }
 
 impl PartWriter {
@@ -37,7 +37,7 @@ impl PartWriter {
             open: None,
             open_checksums: ChecksumWriter::new(row_bytes),
             files: Vec::new(),
-            checksums: Checksums::new(),
+            checksums: ChecksumBlobs::new(),
         }
     }
 
@@ -77,7 +77,7 @@ impl PartWriter {
     pub fn finish(
         mut self,
         out: &mut OutputDir,
-        checksums: &mut Checksums,
+        checksums: &mut ChecksumBlobs,
     ) -> Result<PreparedPart, DataError> {
         if let Some((blob, rows)) = self.open.take() {
             self.close(out, blob, rows)?;

@@ -6,7 +6,7 @@ use bonfire_spec::dataset::DatasetFile;
 use rayon::prelude::*;
 
 use super::division::invalid;
-use super::part::Checksums;
+use super::part::ChecksumBlobs;
 use crate::checksums::{are_intact, chunk_rows};
 use crate::error::DataError;
 use crate::remote::BlobReader;
@@ -19,7 +19,7 @@ const RANGES_MAX: usize = 16;
 /// Files with rows of a fixed width, which are numbered through.
 pub(super) struct StoredRows<'a> {
     pub files: &'a [DatasetFile],
-    pub checksums: &'a Checksums,
+    pub checksums: &'a ChecksumBlobs,
     pub row_bytes: u64,
     pub blobs: &'a dyn BlobReader,
 }

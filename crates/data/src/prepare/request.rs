@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::encode::{Category, Encoder};
 use super::unseen::ModelColumns;
-use crate::convert::{Images, NumberFormat, Schema, json_text};
+use crate::convert::{ImageReadOptions, NumberFormat, Schema, json_text};
 use crate::error::DataError;
 use crate::nulls::NullValues;
 use crate::number::Decimal;
@@ -130,7 +130,7 @@ impl RequestEncoder {
         let format = NumberFormat::Number(Decimal::Point);
         let plan = |(name, kind): &(&str, ColumnKind)| model.plan(name, *kind, format);
         let mut schema = Schema::of(columns.iter().map(plan).collect());
-        schema.images = Images::OfRequest;
+        schema.images = ImageReadOptions::OfRequest;
         let mut objects = Vec::with_capacity(rows.len());
         for (row, mut given) in rows.into_iter().enumerate() {
             let mut object = Map::new();

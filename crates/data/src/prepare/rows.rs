@@ -7,13 +7,13 @@ use bonfire_spec::spec::{Missing, SplitBy, Task};
 use super::columns::{self, InputColumns};
 use super::encode::Encoder;
 use super::fit::{Fit, mean_and_std};
-use super::label::{Counts, Label};
-use super::part::Checksums;
+use super::label::{Label, LabelCounts};
+use super::part::ChecksumBlobs;
 use super::selection::{Selection, scan};
 use super::split::{RowPart, Splitter};
 use super::value_map::ValueMap;
 use super::write::Writer;
-use super::{Job, groups, images, strata};
+use super::{PrepareRequest, groups, images, strata};
 use crate::blob::OutputDir;
 use crate::block::Values;
 use crate::error::DataError;
@@ -24,7 +24,7 @@ use crate::stats::Moments;
 ///
 /// - `valid`: the validation dataset, if validation rows are not taken from the main dataset.
 pub(super) fn prepare(
-    job: &Job<'_>,
+    job: &PrepareRequest<'_>,
     valid: Option<&DatasetManifest>,
     out: &mut OutputDir,
     progress: &mut dyn FnMut(Progress) -> bool,
@@ -54,7 +54,7 @@ pub(super) fn prepare(
     let valid = match valid {
         None => None,
         Some(valid) => {
-            let valid_job = Job {
+            let valid_job = PrepareRequest {
                 dataset: valid,
                 features: &job.features[job.features.len() / 2..],
                 first_image: job.first_image.map(|_| dataset.rows),
@@ -150,7 +150,7 @@ pub(super) fn prepare(
         written.map_err(DataError::in_valid)?;
     }
     let row_bytes = writer.row_bytes();
-    let mut checksums = Checksums::new();
+    let mut checksums = ChecksumBlobs::new();
     let [train, valid, test] = writer.finish(out, &mut checksums)?;
     Ok(PreparedManifest {
         key: preparation.key(),
@@ -168,7 +168,9 @@ pub(super) fn prepare(
 }
 
 /// The label and the input among the columns of the dataset, and all columns that are read.
-pub(super) fn select(job: &Job<'_>) -> Result<(usize, InputColumns, Selection), DataError> {
+pub(super) fn select(
+    job: &PrepareRequest<'_>,
+) -> Result<(usize, InputColumns, Selection), DataError> {
     let dataset = job.dataset;
     let preparation = job.preparation;
     let label_column = columns::label(dataset, preparation)?;
@@ -194,7 +196,7 @@ pub(super) fn select(job: &Job<'_>) -> Result<(usize, InputColumns, Selection), 
 
 /// First pass: counts usable rows, by class if there are classes, and by group or time if the split needs it.
 pub(super) fn count(
-    job: &Job<'_>,
+    job: &PrepareRequest<'_>,
     selection: &Selection,
     input_columns: &InputColumns,
     label: usize,
@@ -217,7 +219,7 @@ pub(super) fn count(
     } else {
         &label_only
     };
-    let mut counts = Counts::new(job.preparation.task == Task::Classification);
+    let mut counts = LabelCounts::new(job.preparation.task == Task::Classification);
     let mut by_group = ValueMap::default();
     scan(job, scanned, 0, progress, |first, values, rows| {
         for row in 0..rows {
@@ -270,7 +272,7 @@ impl Statistics {
     /// Second pass: computes the statistics of the training rows, and checks each value.
     fn add(
         &mut self,
-        job: &Job<'_>,
+        job: &PrepareRequest<'_>,
         selection: &Selection,
         label: &Label,
         mut splitter: Splitter,

@@ -3,7 +3,7 @@
 use bonfire_spec::spec::Missing;
 use bonfire_spec::weights;
 
-use super::{Job, columns, report};
+use super::{PrepareRequest, columns, report};
 use crate::arrow::array::RecordBatch;
 use crate::block::Values;
 use crate::block_reader::BlockReader;
@@ -32,7 +32,7 @@ impl Selection {
     /// # Errors
     /// The dataset lacks the column of the weights.
     pub fn new(
-        job: &Job<'_>,
+        job: &PrepareRequest<'_>,
         label: usize,
         features: &[usize],
         split: Option<usize>,
@@ -68,7 +68,7 @@ impl Selection {
 
     fn values<'a>(
         &self,
-        job: &Job<'_>,
+        job: &PrepareRequest<'_>,
         batch: &'a RecordBatch,
     ) -> Result<Vec<Values<'a>>, DataError> {
         let values = |(position, column): (usize, &usize)| {
@@ -89,7 +89,7 @@ impl Selection {
     /// - `first`: the index of the block's first row.
     pub fn is_used(
         &self,
-        job: &Job<'_>,
+        job: &PrepareRequest<'_>,
         values: &[Values<'_>],
         first: u64,
         row: usize,
@@ -113,7 +113,7 @@ impl Selection {
     /// The sample weight of a row: 1 if there are no weights, and 0 if it is empty and such rows are left out.
     pub fn weight_of(
         &self,
-        job: &Job<'_>,
+        job: &PrepareRequest<'_>,
         values: &[Values<'_>],
         first: u64,
         row: usize,
@@ -136,7 +136,7 @@ impl Selection {
     /// Whether a row is used, according to `missing`.
     fn is_usable(
         &self,
-        job: &Job<'_>,
+        job: &PrepareRequest<'_>,
         values: &[Values<'_>],
         first: u64,
         row: usize,
@@ -181,7 +181,7 @@ impl Selection {
     /// - `position`: that of the column in `columns`.
     pub fn error(
         &self,
-        job: &Job<'_>,
+        job: &PrepareRequest<'_>,
         position: usize,
         row: u64,
         problem: impl Into<String>,
@@ -196,7 +196,7 @@ const PASSES: u64 = 3;
 
 /// Reads all rows once. Calls `act` for each block with the index of its first row, its values and its number of rows.
 pub(super) fn scan(
-    job: &Job<'_>,
+    job: &PrepareRequest<'_>,
     selection: &Selection,
     pass: u64,
     progress: &mut dyn FnMut(Progress) -> bool,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bonfire_spec::spec::Split;
 
-use super::Job;
+use super::PrepareRequest;
 use super::groups::random_order;
 use super::label::Label;
 use super::selection::{Selection, scan};
@@ -14,14 +14,14 @@ use crate::error::DataError;
 use crate::import::Progress;
 
 /// The rows of each class that a group has.
-type Classes = BTreeMap<usize, u64>;
+type GroupClassCounts = BTreeMap<usize, u64>;
 
 /// Assigns the groups in `parts` to the folds again, after a pass that counts their classes. Test groups stay what they are.
 ///
 /// # Errors
 /// A file cannot be read, or `progress` cancels.
 pub(super) fn stratify(
-    job: &Job<'_>,
+    job: &PrepareRequest<'_>,
     selection: &Selection,
     label: &Label,
     parts: &mut ValueMap<RowPart>,
@@ -45,7 +45,7 @@ pub(super) fn stratify(
             free.push(part);
         }
     }
-    let mut groups = vec![Classes::new(); free.len()];
+    let mut groups = vec![GroupClassCounts::new(); free.len()];
     scan(job, selection, 0, progress, |first, values, rows| {
         for row in 0..rows {
             if selection.is_used(job, values, first, row)?
@@ -70,25 +70,25 @@ pub(super) fn stratify(
 
 /// The fold of each group. Those with the largest share of a class come first. Each goes to a fold that lacks its rarest class, if there is
 /// one, and otherwise to where it adds least to the variance of the classes' shares, much as in scikit-learn's `StratifiedGroupKFold`.
-fn folds_of(groups: &[Classes], split: &Split) -> Vec<u32> {
-    let mut totals = Classes::new();
+fn folds_of(groups: &[GroupClassCounts], split: &Split) -> Vec<u32> {
+    let mut totals = GroupClassCounts::new();
     for (class, rows) in groups.iter().flatten() {
         *totals.entry(*class).or_default() += rows;
     }
     let share = |class: &usize, rows: &u64| *rows as f64 / totals[class] as f64;
-    let largest = |group: &Classes| {
+    let largest = |group: &GroupClassCounts| {
         let shares = group.iter().map(|(class, rows)| share(class, rows));
         shares.fold(0.0, f64::max)
     };
     let largest: Vec<f64> = groups.iter().map(largest).collect();
     let mut order = random_order(groups.len(), split);
     order.sort_by(|a, b| largest[*b].total_cmp(&largest[*a])); // stable: equal groups keep their random order
-    let mut folds = vec![(Classes::new(), 0_u64); split.folds as usize];
+    let mut folds = vec![(GroupClassCounts::new(), 0_u64); split.folds as usize];
     let mut chosen = vec![0; groups.len()];
     for index in order {
         let group = &groups[index];
         let rarest = group.keys().min_by_key(|class| totals[*class]);
-        let cost = |(classes, size): &(Classes, u64)| {
+        let cost = |(classes, size): &(GroupClassCounts, u64)| {
             let overlap = |(class, rows): (&usize, &u64)| {
                 share(class, rows) * share(class, classes.get(class).unwrap_or(&0))
             };
@@ -118,11 +118,11 @@ mod tests {
     /// `groups`: the rows of two classes in each. `expected`: the same for each of three folds, sorted.
     #[track_caller]
     fn check(groups: &[[u64; 2]], expected: [[u64; 2]; 3]) {
-        let classes = |rows: &[u64; 2]| -> Classes {
+        let classes = |rows: &[u64; 2]| -> GroupClassCounts {
             let rows = rows.iter().copied().enumerate();
             rows.filter(|(_, rows)| *rows > 0).collect()
         };
-        let classes: Vec<Classes> = groups.iter().map(classes).collect();
+        let classes: Vec<GroupClassCounts> = groups.iter().map(classes).collect();
         for seed in 0..20 {
             let split = Split {
                 train: 2.0 / 3.0,

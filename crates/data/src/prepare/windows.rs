@@ -7,8 +7,8 @@ use bonfire_spec::dataset::{DatasetManifest, Encoding, InputShape, OutputShape, 
 use bonfire_spec::spec::Missing;
 
 use super::columns::{same_columns, text_column};
-use super::part::{Checksums, PartWriter};
-use super::{Job, report};
+use super::part::{ChecksumBlobs, PartWriter};
+use super::{PrepareRequest, report};
 use crate::blob::OutputDir;
 use crate::block::Values;
 use crate::block_reader::BlockReader;
@@ -16,7 +16,7 @@ use crate::error::DataError;
 use crate::import::Progress;
 
 pub(super) fn prepare(
-    job: &Job<'_>,
+    job: &PrepareRequest<'_>,
     valid: Option<&DatasetManifest>,
     out: &mut OutputDir,
     progress: &mut dyn FnMut(Progress) -> bool,
@@ -38,7 +38,7 @@ pub(super) fn prepare(
     let valid = match valid {
         None => None,
         Some(valid) => {
-            let valid_job = Job {
+            let valid_job = PrepareRequest {
                 dataset: valid,
                 ..*job
             };
@@ -78,7 +78,7 @@ pub(super) fn prepare(
             Ok(())
         })?;
     }
-    let mut checksums = Checksums::new();
+    let mut checksums = ChecksumBlobs::new();
     Ok(PreparedManifest {
         key: preparation.key(),
         version: dataset.version,
@@ -104,7 +104,7 @@ pub(super) fn prepare(
 
 /// Counts the bytes of the joined text.
 fn count(
-    job: &Job<'_>,
+    job: &PrepareRequest<'_>,
     column: usize,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<u64, DataError> {
@@ -118,7 +118,7 @@ fn count(
 
 /// Calls `act` with the pieces of the joined text in order.
 fn scan(
-    job: &Job<'_>,
+    job: &PrepareRequest<'_>,
     column: usize,
     pass: u64,
     progress: &mut dyn FnMut(Progress) -> bool,

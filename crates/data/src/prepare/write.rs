@@ -3,10 +3,10 @@
 use bonfire_spec::dataset::{OutputShape, PreparedPart, standardised};
 use bonfire_spec::meaning::truth;
 
-use super::Job;
+use super::PrepareRequest;
 use super::encode::Encoder;
 use super::label::Label;
-use super::part::{Checksums, PartWriter};
+use super::part::{ChecksumBlobs, PartWriter};
 use super::selection::{Selection, scan};
 use super::split::{RowPart, Splitter};
 use crate::blob::OutputDir;
@@ -71,7 +71,7 @@ impl<'a> Writer<'a> {
     /// A value cannot be encoded, or `out` cannot be written.
     pub fn write(
         &mut self,
-        job: &Job<'_>,
+        job: &PrepareRequest<'_>,
         selection: &Selection,
         mut splitter: Splitter,
         out: &mut OutputDir,
@@ -171,7 +171,7 @@ impl<'a> Writer<'a> {
     pub fn finish(
         self,
         out: &mut OutputDir,
-        checksums: &mut Checksums,
+        checksums: &mut ChecksumBlobs,
     ) -> Result<[PreparedPart; 3], DataError> {
         let [train, valid, test] = self.parts;
         Ok([

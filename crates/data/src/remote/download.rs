@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use memmap2::{Mmap, MmapMut};
 
 use super::row_set::{Chunk, RowSet};
-use super::{Piece, RemotePart, lock};
+use super::{MappedRows, RemotePart, lock};
 use crate::checksums::chunk_rows;
 use crate::error::DataError;
 
@@ -33,7 +33,7 @@ impl RemotePart {
     pub(super) fn download_to_memory(
         &self,
         rows: &RowSet,
-        earlier: &[Arc<Piece>],
+        earlier: &[Arc<MappedRows>],
         is_dropped: &AtomicBool,
     ) -> Result<Mmap, DataError> {
         // Unlike a vector, this is returned to the system as soon as it is dropped.
@@ -51,7 +51,7 @@ impl RemotePart {
     pub(super) fn download_to_disk(
         &self,
         rows: &RowSet,
-        earlier: &[Arc<Piece>],
+        earlier: &[Arc<MappedRows>],
         is_dropped: &AtomicBool,
     ) -> Result<Mmap, DataError> {
         static FILES: AtomicU64 = AtomicU64::new(0);
@@ -74,7 +74,7 @@ impl RemotePart {
     fn download(
         &self,
         rows: &RowSet,
-        earlier: &[Arc<Piece>],
+        earlier: &[Arc<MappedRows>],
         is_dropped: &AtomicBool,
         write: WriteAt<'_>,
     ) -> Result<(), DataError> {
@@ -143,7 +143,7 @@ impl RemotePart {
     }
 
     /// The bytes of the rows of a chunk, if the piece has them all.
-    fn copy_rows(&self, piece: &Piece, chunk: &Chunk) -> Option<Vec<u8>> {
+    fn copy_rows(&self, piece: &MappedRows, chunk: &Chunk) -> Option<Vec<u8>> {
         let held = piece.rows.chunk(chunk.number)?;
         let size = self.layout.row_bytes;
         let mut bytes = Vec::new();

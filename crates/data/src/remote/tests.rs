@@ -202,8 +202,8 @@ fn download(
     store: &Store,
     part: &RemotePart,
     rows: &[u64],
-    earlier: &[Arc<Piece>],
-) -> (Arc<Piece>, u64) {
+    earlier: &[Arc<MappedRows>],
+) -> (Arc<MappedRows>, u64) {
     let mut selected = RowSetBuilder::new(chunk_rows(ROW_BYTES));
     rows.iter().for_each(|row| selected.insert(*row));
     let selected = selected.finish();
@@ -214,7 +214,7 @@ fn download(
         .iter()
         .flat_map(|row| (*row as f32).to_le_bytes().repeat(17));
     assert!(bytes.iter().copied().eq(expected));
-    let piece = Piece {
+    let piece = MappedRows {
         rows: selected,
         bytes,
     };

@@ -11,7 +11,7 @@ use bonfire_spec::glob::is_pattern;
 use bonfire_spec::id::Digest;
 use bonfire_spec::spec::ColumnKind;
 
-use self::layout::Layout;
+use self::layout::ImageFolderLayout;
 pub use self::sets::{ImageSets, image_sets};
 use super::files::report_files;
 use super::import_log::ImportLog;
@@ -63,7 +63,7 @@ impl ImageRows {
         let mut free = ["file", "file_name"].into_iter();
         let file = free.find(|name| ![image, label].contains(name));
         let mut headings = vec![Heading::new(image, Some(ColumnKind::Image))];
-        let layout = Layout::of(&names);
+        let layout = ImageFolderLayout::of(&names);
         if layout.classes.iter().any(Option::is_some) {
             headings.push(Heading::new(label, Some(ColumnKind::Categorical)));
         }
@@ -169,7 +169,7 @@ impl ImageFiles {
 }
 
 /// What was assumed about the folders.
-fn notes(layout: &Layout, root: &Path, names: &[PathBuf]) -> Vec<String> {
+fn notes(layout: &ImageFolderLayout, root: &Path, names: &[PathBuf]) -> Vec<String> {
     let mut notes = Vec::new();
     if layout.sets.len() > 1 {
         notes.push(format!(

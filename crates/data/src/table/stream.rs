@@ -15,22 +15,25 @@ use serde_json::{Map, Value};
 use super::{Cell, TableFormat, array, extension, text};
 use crate::error::{DataError, io_error};
 
-type File = BufWriter<AtomicFile>;
+type BufferedFile = BufWriter<AtomicFile>;
 
 /// Writes a table block by block. All blocks have the same column names and kinds. The file appears complete or not at all.
 pub struct TableWriter {
     path: PathBuf,
-    output: Output,
+    output: FormatWriter,
     text_columns: HashSet<String>,
 }
 
-enum Output {
+enum FormatWriter {
     /// With a flag that says whether the header has been written.
-    Csv(Box<csv::Writer<File>>, bool),
+    Csv(Box<csv::Writer<BufferedFile>>, bool),
     /// For a JSON array: with the text to write before the next object. For JSON lines: with `None`.
-    Json(File, Option<&'static str>),
+    Json(BufferedFile, Option<&'static str>),
     /// The writer is created with the first block, because it needs the schema.
-    Parquet(Option<File>, Option<(Box<ArrowWriter<File>>, SchemaRef)>),
+    Parquet(
+        Option<BufferedFile>,
+        Option<(Box<ArrowWriter<BufferedFile>>, SchemaRef)>,
+    ),
 }
 
 impl TableWriter {
@@ -58,13 +61,13 @@ impl TableWriter {
         let failed = |e| DataError::write(path, e);
         let mut file = BufWriter::new(AtomicFile::create(path).map_err(failed)?);
         let output = match format {
-            TableFormat::Csv => Output::Csv(Box::new(csv::Writer::from_writer(file)), false),
+            TableFormat::Csv => FormatWriter::Csv(Box::new(csv::Writer::from_writer(file)), false),
             TableFormat::Json => {
                 file.write_all(b"[").map_err(failed)?;
-                Output::Json(file, Some("\n"))
+                FormatWriter::Json(file, Some("\n"))
             }
-            TableFormat::JsonLines => Output::Json(file, None),
-            TableFormat::Parquet => Output::Parquet(Some(file), None),
+            TableFormat::JsonLines => FormatWriter::Json(file, None),
+            TableFormat::Parquet => FormatWriter::Parquet(Some(file), None),
         };
         Ok(TableWriter {
             path: path.to_owned(),
@@ -93,7 +96,7 @@ impl TableWriter {
     }
 }
 
-impl Output {
+impl FormatWriter {
     fn write(
         &mut self,
         block: &[(String, Vec<Cell>)],
@@ -101,7 +104,7 @@ impl Output {
     ) -> std::io::Result<()> {
         let rows = block.first().map_or(0, |(_, cells)| cells.len());
         match self {
-            Output::Csv(writer, has_header) => {
+            FormatWriter::Csv(writer, has_header) => {
                 if !*has_header {
                     writer.write_record(block.iter().map(|(name, _)| name))?;
                     *has_header = true;
@@ -111,7 +114,7 @@ impl Output {
                 }
                 Ok(())
             }
-            Output::Json(file, separator) => {
+            FormatWriter::Json(file, separator) => {
                 for row in 0..rows {
                     if let Some(separator) = separator {
                         file.write_all(std::mem::replace(separator, ",\n").as_bytes())?;
@@ -127,7 +130,7 @@ impl Output {
                 }
                 Ok(())
             }
-            Output::Parquet(file, writer) => {
+            FormatWriter::Parquet(file, writer) => {
                 let columns = block.iter();
                 let arrays: Vec<ArrayRef> = columns
                     .map(|(name, cells)| array(cells, text_columns.contains(name)))
@@ -163,18 +166,18 @@ impl Output {
 
     fn finish(self) -> std::io::Result<()> {
         let file = match self {
-            Output::Csv(writer, _) => writer.into_inner().map_err(|e| e.into_error())?,
-            Output::Json(mut file, Some(_)) => {
+            FormatWriter::Csv(writer, _) => writer.into_inner().map_err(|e| e.into_error())?,
+            FormatWriter::Json(mut file, Some(_)) => {
                 file.write_all(b"\n]\n")?;
                 file
             }
-            Output::Json(file, None) | Output::Parquet(Some(file), _) => file,
-            Output::Parquet(None, Some((mut writer, _))) => {
+            FormatWriter::Json(file, None) | FormatWriter::Parquet(Some(file), _) => file,
+            FormatWriter::Parquet(None, Some((mut writer, _))) => {
                 writer.flush().map_err(io_error)?;
                 writer.sync()?; // `into_inner` would hide that the disk is full
                 writer.into_inner().map_err(io_error)?
             }
-            Output::Parquet(None, None) => return Ok(()),
+            FormatWriter::Parquet(None, None) => return Ok(()),
         };
         file.into_inner().map_err(|e| e.into_error())?.finish()
     }

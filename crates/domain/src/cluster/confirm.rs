@@ -8,7 +8,7 @@ use bonfire_search::{Ending, Event};
 
 use super::{Cluster, Outcome, Sweep, SweepState, Trial, TrialMetrics, TrialState};
 use crate::command::{Command, Repeat};
-use crate::confirm::{Comparison, Runs, compare};
+use crate::confirm::{CandidateComparison, Runs, compare};
 use crate::effect::{Effect, Refusal};
 use crate::id::SweepId;
 use crate::reason::Reason;
@@ -25,7 +25,7 @@ impl Sweep {
     }
 
     /// The results of the repeats so far.
-    pub fn comparison(&self) -> Option<Comparison> {
+    pub fn comparison(&self) -> Option<CandidateComparison> {
         self.is_confirming()
             .then(|| self.compare(&self.steering.candidates))?
     }
@@ -120,7 +120,7 @@ impl Sweep {
         self.spec.train.seed.wrapping_add(1 + round as u64) & i64::MAX.unsigned_abs()
     }
 
-    fn compare(&self, candidates: &[u32]) -> Option<Comparison> {
+    fn compare(&self, candidates: &[u32]) -> Option<CandidateComparison> {
         let seeds = self.spec.confirm()?.seeds as usize;
         let mut results = BTreeMap::new();
         for (number, repeat) in &self.steering.repeats {

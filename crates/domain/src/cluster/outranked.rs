@@ -16,7 +16,7 @@ use crate::spec::TrialValue;
 pub const DROPPED: &str = "deleted, because checkpoint.keep.trials keeps those of better trials";
 
 /// A settled trial of the search that has checkpoints.
-struct Holder<'a> {
+struct CheckpointHolder<'a> {
     trial: &'a Trial,
     /// NaN if it has none.
     value: f64,
@@ -26,7 +26,7 @@ struct Holder<'a> {
     violation: Option<f64>,
 }
 
-impl Holder<'_> {
+impl CheckpointHolder<'_> {
     /// A fork may have only the checkpoint of its parent.
     fn has_weights(&self) -> bool {
         has_weights(self.trial)
@@ -91,15 +91,17 @@ impl Sweep {
         let mut settled: Vec<Cow<'_, Trial>> = numbers.filter_map(|n| self.trial(n)).collect();
         settled.retain(|trial| !trial.checkpoints.is_empty() && self.is_settled(trial));
         let searched = settled.iter().filter(|t| self.repeat(t.number).is_none());
-        let holders: Vec<Holder<'_>> = searched.map(|trial| self.holder(trial)).collect();
+        let holders: Vec<CheckpointHolder<'_>> = searched.map(|trial| self.holder(trial)).collect();
 
-        let all: Vec<&Holder<'_>> = holders.iter().collect();
+        let all: Vec<&CheckpointHolder<'_>> = holders.iter().collect();
         let mut kept = self.needed_to_confirm(&all);
         kept.extend(self.leading(&all, count, |holder| holder.value));
         // Usually the same trials. But a better value does not replace a better model.
-        let saved: Vec<&Holder<'_>> = holders.iter().filter(|h| h.saved.is_some()).collect();
+        let saved: Vec<&CheckpointHolder<'_>> =
+            holders.iter().filter(|h| h.saved.is_some()).collect();
         kept.extend(self.leading(&saved, count, |h| h.saved.unwrap_or(f64::NAN)));
-        let whole: Vec<&Holder<'_>> = holders.iter().filter(|h| h.has_its_value()).collect();
+        let whole: Vec<&CheckpointHolder<'_>> =
+            holders.iter().filter(|h| h.has_its_value()).collect();
         kept.extend(self.leading(&whole, count, |holder| holder.value));
         kept.extend(self.undominated(&all));
         kept.extend(self.undominated(&whole));
@@ -108,7 +110,7 @@ impl Sweep {
         numbers.filter(|number| !kept.contains(number)).collect()
     }
 
-    fn holder<'a>(&self, trial: &'a Trial) -> Holder<'a> {
+    fn holder<'a>(&self, trial: &'a Trial) -> CheckpointHolder<'a> {
         let value = self.value_of(trial);
         let metrics = self.metrics_of(trial.number);
         let step = self.best_checkpoint(trial.number);
@@ -119,7 +121,7 @@ impl Sweep {
             _ => best.value,
         });
         let violation = metrics.and_then(TrialMetrics::violation).unwrap_or(0.0);
-        Holder {
+        CheckpointHolder {
             trial,
             value: value.unwrap_or(f64::NAN),
             saved: saved.filter(|saved| !saved.is_nan()),
@@ -130,12 +132,13 @@ impl Sweep {
     /// The trials that fewer than `count` others with weights and a value are ahead of. Of equal ones, the lower number is ahead.
     fn leading(
         &self,
-        holders: &[&Holder<'_>],
+        holders: &[&CheckpointHolder<'_>],
         count: usize,
-        value: impl Fn(&Holder<'_>) -> f64,
+        value: impl Fn(&CheckpointHolder<'_>) -> f64,
     ) -> Vec<u32> {
-        let class = |holder: &Holder<'_>| (value(holder).is_nan(), holder.violation.is_some());
-        let violation = |holder: &Holder<'_>| holder.violation.unwrap_or(0.0);
+        let class =
+            |holder: &CheckpointHolder<'_>| (value(holder).is_nan(), holder.violation.is_some());
+        let violation = |holder: &CheckpointHolder<'_>| holder.violation.unwrap_or(0.0);
         let mut ranked = holders.to_vec();
         ranked.sort_by(|a, b| {
             let by_violation = violation(a).total_cmp(&violation(b));
@@ -155,7 +158,7 @@ impl Sweep {
     }
 
     /// With several objectives, the Pareto front of these trials.
-    fn undominated(&self, holders: &[&Holder<'_>]) -> Vec<u32> {
+    fn undominated(&self, holders: &[&CheckpointHolder<'_>]) -> Vec<u32> {
         if self.spec.other_objectives().is_empty() {
             return Vec::new();
         }
@@ -170,7 +173,7 @@ impl Sweep {
     }
 
     /// The trials that `search.confirm` has compared or may still compare, and the repeats that would stand for them if they won.
-    fn needed_to_confirm(&self, holders: &[&Holder<'_>]) -> BTreeSet<u32> {
+    fn needed_to_confirm(&self, holders: &[&CheckpointHolder<'_>]) -> BTreeSet<u32> {
         let repeats = &self.steering.repeats;
         let mut needed: BTreeSet<u32> = repeats.values().map(|repeat| repeat.of).collect();
         for (number, repeat) in repeats {

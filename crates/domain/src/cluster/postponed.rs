@@ -18,7 +18,7 @@ pub(super) type Postponed = BTreeMap<u64, Option<AttemptId>>;
 
 /// When an event is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum EventTiming {
     /// It was applied before.
     Past,
     Now,
@@ -29,16 +29,16 @@ pub(crate) enum Turn {
 }
 
 impl WorkerState {
-    pub(crate) fn turn_of(&self, sequence: u64, event: &WorkerEvent) -> Turn {
+    pub(crate) fn turn_of(&self, sequence: u64, event: &WorkerEvent) -> EventTiming {
         let mut earlier = self.postponed.range(..sequence);
         if self.has_applied(sequence) {
-            Turn::Past
+            EventTiming::Past
         } else if keeps_order(event) && earlier.any(|(_, attempt)| *attempt == event.attempt()) {
-            Turn::Behind
+            EventTiming::Behind
         } else if sequence > self.next_event {
-            Turn::AfterGap
+            EventTiming::AfterGap
         } else {
-            Turn::Now
+            EventTiming::Now
         }
     }
 

@@ -7,7 +7,7 @@ use bonfire_search::Verdict;
 
 use super::trial::{Observation, StopRequest};
 use super::trial_metrics::Metrics;
-use super::{Cluster, Outcome, Turn};
+use super::{Cluster, EventTiming, Outcome};
 use crate::checkpoint::{Checkpoint, decide_retention};
 use crate::effect::{Effect, Refusal};
 use crate::id::{AttemptId, Digest, TrialId, WallMs, WorkerId};
@@ -26,13 +26,13 @@ impl Cluster {
         let acknowledgement = order(Order::Acknowledge { sequence });
         // A lost worker must join again first. An event after a gap is ignored; the worker sends it again.
         match self.worker(worker).map(|w| w.turn_of(sequence, &event)) {
-            Some(Turn::Past) => return vec![acknowledgement],
-            Some(Turn::Now) => {}
-            Some(Turn::Behind) => {
+            Some(EventTiming::Past) => return vec![acknowledgement],
+            Some(EventTiming::Now) => {}
+            Some(EventTiming::Behind) => {
                 self.postpone(worker, sequence, event.attempt());
                 return vec![];
             }
-            Some(Turn::AfterGap) | None => return vec![],
+            Some(EventTiming::AfterGap) | None => return vec![],
         }
         let index = self.applied;
         let observation = |step, epoch, value| Observation {

@@ -3,7 +3,7 @@
 use super::{Leader, Time};
 use crate::cluster::{Cluster, Sweep, SweepState, Trial, TrialState};
 use crate::command::{Command, SweepAction};
-use crate::deployment::{Announced, Phase, Server, Status, Step, Wanted, decide};
+use crate::deployment::{Announced, DeploymentStep, Server, ServerPhase, Status, Wanted, decide};
 use crate::fault::AttemptEnd;
 use crate::id::{TrialId, WallMs};
 use crate::placement::{Load, Place};
@@ -60,21 +60,24 @@ impl Leader {
                     .zip(cluster.trial(server.trial));
                 let attempt = attempt.map(|(sweep, trial)| sweep.attempt_of(&trial));
                 // An old one stays until its successor is ready, like any other that may come back.
-                let is_awaited = server.is_new && server.phase == Phase::Starting;
+                let is_awaited = server.is_new && server.phase == ServerPhase::Starting;
                 is_awaited && attempt.is_some_and(|id| announced.hanging.contains(&id))
             };
-            servers.iter().find(hangs).map(|one| Step::Stop(one.trial))
+            servers
+                .iter()
+                .find(hangs)
+                .map(|one| DeploymentStep::Stop(one.trial))
         });
         let step = step.or_else(|| {
             let is_settled = announced.is_complete && servers.len() == replicas;
             let sweep = target.filter(|_| is_settled)?;
             self.server_to_move(cluster, sweep, &servers)
-                .map(Step::Stop)
+                .map(DeploymentStep::Stop)
         });
         let command = step.and_then(|step| match step {
-            Step::Stop(trial) => Some(Command::StopServer { trial, at }),
-            Step::Start if failed.is_some() => None,
-            Step::Start => Some(start_command(cluster, wanted?, target, at)),
+            DeploymentStep::Stop(trial) => Some(Command::StopServer { trial, at }),
+            DeploymentStep::Start if failed.is_some() => None,
+            DeploymentStep::Start => Some(start_command(cluster, wanted?, target, at)),
         });
         let newest = servers.iter().rfind(|server| server.is_new);
         let newest = newest.and_then(|server| cluster.sweep(server.trial.sweep));
@@ -101,7 +104,7 @@ impl Leader {
         };
         let shared = last.slot?.worker;
         let is_there = |server: &Server| {
-            let is_ready = server.trial.sweep == sweep.id && server.phase == Phase::Ready;
+            let is_ready = server.trial.sweep == sweep.id && server.phase == ServerPhase::Ready;
             is_ready && server.slot.is_some_and(|slot| slot.worker == shared)
         };
         // A sweep that waits might get the slots first.
@@ -121,7 +124,7 @@ impl Leader {
 
     /// If a new server finds no free slot, marks the old ones whose slots it would get. Marks none if another sweep would get them first.
     fn mark_in_the_way(&self, cluster: &Cluster, servers: &mut [Server]) -> Option<()> {
-        let is_waiting = |server: &&Server| server.is_new && server.phase == Phase::Waiting;
+        let is_waiting = |server: &&Server| server.is_new && server.phase == ServerPhase::Waiting;
         let waiting = servers.iter().find(is_waiting)?.trial;
         let sweep = cluster.sweep(waiting.sweep)?;
         let mut load = self.load(cluster);
@@ -166,14 +169,16 @@ impl Leader {
         failed: Option<TrialId>,
     ) -> Status {
         let new = || servers.iter().filter(|server| server.is_new);
-        let ready = new().filter(|server| server.phase == Phase::Ready).count();
+        let ready = new()
+            .filter(|server| server.phase == ServerPhase::Ready)
+            .count();
         let mut status = Status {
             done: ready == replicas && servers.len() == replicas,
             ready,
             old: servers.len() - new().count(),
             ..Status::default()
         };
-        let next = new().find(|server| server.phase != Phase::Ready);
+        let next = new().find(|server| server.phase != ServerPhase::Ready);
         if let Some(id) = next.map(|server| server.trial).or(failed)
             && let (Some(sweep), Some(trial)) = (cluster.sweep(id.sweep), cluster.trial(id))
         {
@@ -195,17 +200,17 @@ fn observe(sweep: &Sweep, is_new: bool, announced: &Announced) -> Vec<Server> {
     let server = |trial: &Trial| {
         let is_announced = announced.attempts.contains(&sweep.attempt_of(trial));
         let phase = match trial.slot {
-            _ if trial.is_ending() => Phase::Stopping,
-            None => Phase::Waiting,
+            _ if trial.is_ending() => ServerPhase::Stopping,
+            None => ServerPhase::Waiting,
             // A server that must leave its worker starts again on another one.
-            Some(_) if is_announced && trial.stop_request.is_none() => Phase::Ready,
-            Some(_) => Phase::Starting,
+            Some(_) if is_announced && trial.stop_request.is_none() => ServerPhase::Ready,
+            Some(_) => ServerPhase::Starting,
         };
         Server {
             trial: sweep.id_of(trial.number),
             slot: trial.slot,
             phase,
-            is_new: is_new && phase != Phase::Stopping,
+            is_new: is_new && phase != ServerPhase::Stopping,
             is_in_the_way: false,
         }
     };

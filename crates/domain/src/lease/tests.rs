@@ -8,7 +8,7 @@ use super::*;
 #[derive(Default)]
 struct Step {
     leases: Leases,
-    demand: Demand,
+    demand: LeaseDemand,
     step: u32,
 }
 

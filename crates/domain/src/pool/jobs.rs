@@ -16,7 +16,7 @@ const STOP_PAUSE_MS: u64 = 5_000;
 const STOP_FAILURES_MAX: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum AllocationPhase {
     /// The cluster has not answered the request yet.
     Submitting,
     Queued,
@@ -32,8 +32,8 @@ pub(super) enum Phase {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Job {
-    pub phase: Phase,
+pub(super) struct Allocation {
+    pub phase: AllocationPhase,
     /// When the phase began.
     pub since: Now,
     /// Why it waits, or cannot be stopped.
@@ -51,9 +51,9 @@ pub(super) struct Job {
     stop_failures: u32,
 }
 
-impl Job {
-    pub fn new(now: Now, phase: Phase, has_joined: bool) -> Job {
-        Job {
+impl Allocation {
+    pub fn new(now: Now, phase: AllocationPhase, has_joined: bool) -> Allocation {
+        Allocation {
             phase,
             since: now,
             reason: None,
@@ -70,12 +70,15 @@ impl Job {
 
     /// Whether the cluster has it, and it is still wanted.
     pub fn is_active(&self) -> bool {
-        matches!(self.phase, Phase::Queued | Phase::Running)
+        matches!(
+            self.phase,
+            AllocationPhase::Queued | AllocationPhase::Running
+        )
     }
 
     /// Whether a worker is to be expected from it.
     pub fn is_under_way(&self) -> bool {
-        !self.has_joined && (self.is_active() || self.phase == Phase::Submitting)
+        !self.has_joined && (self.is_active() || self.phase == AllocationPhase::Submitting)
     }
 
     /// Whether it may count against a limit of the cluster.
@@ -83,7 +86,7 @@ impl Job {
         !self.is_over
     }
 
-    pub fn enter(&mut self, now: Now, phase: Phase) {
+    pub fn enter(&mut self, now: Now, phase: AllocationPhase) {
         if self.phase != phase {
             self.phase = phase;
             self.since = now;
@@ -92,7 +95,7 @@ impl Job {
 
     pub fn stop(&mut self, now: Now) {
         self.reason = None;
-        self.enter(now, Phase::MustStop { at: now });
+        self.enter(now, AllocationPhase::MustStop { at: now });
     }
 
     /// Stops it. This is only a failure of the pool if its worker has never joined.
@@ -105,7 +108,7 @@ impl Job {
         let error = result.err().filter(|_| !self.has_joined);
         self.was_accepted = error.is_none();
         match error {
-            None => self.enter(now, Phase::Queued),
+            None => self.enter(now, AllocationPhase::Queued),
             // A part of it may exist, such as its secret.
             Some(ClusterError::Full(_)) => {
                 self.is_over = true;
@@ -114,7 +117,7 @@ impl Job {
             // The next lists show whether the cluster has it.
             Some(ClusterError::Busy(error)) => {
                 self.reason = Some(error);
-                self.enter(now, Phase::Queued);
+                self.enter(now, AllocationPhase::Queued);
             }
             // The answer may have been lost after the cluster had accepted the job, so it is stopped.
             Some(ClusterError::Broken(error)) => self.fail(now, &error),
@@ -123,9 +126,9 @@ impl Job {
 
     /// `state`: `None` if the cluster does not list the job.
     pub fn listed(&mut self, now: Now, state: Option<&JobState>) {
-        if self.phase == Phase::Stopped {
+        if self.phase == AllocationPhase::Stopped {
             match state {
-                _ if state.is_none_or(JobState::is_over) => self.enter(now, Phase::Gone),
+                _ if state.is_none_or(JobState::is_over) => self.enter(now, AllocationPhase::Gone),
                 _ if now.since(self.since) >= END_MS_MAX => self.stop(now),
                 _ => {}
             }
@@ -139,14 +142,14 @@ impl Job {
         self.is_over = !self.has_worker && state.is_some_and(JobState::is_over);
         match state {
             // A connected worker shows more than a list.
-            _ if self.has_worker => self.enter(now, Phase::Running),
+            _ if self.has_worker => self.enter(now, AllocationPhase::Running),
             Some(JobState::Queued(reason)) => {
                 self.reason.clone_from(reason);
-                self.enter(now, Phase::Queued);
+                self.enter(now, AllocationPhase::Queued);
             }
             Some(JobState::Running) => {
                 self.reason = None;
-                self.enter(now, Phase::Running);
+                self.enter(now, AllocationPhase::Running);
             }
             Some(JobState::Ended) => self.stop(now),
             Some(JobState::Failed(reason)) => self.fail(now, reason),
@@ -170,10 +173,10 @@ impl Job {
         if !self.is_active() {
             return;
         }
-        let has_begun = self.phase == Phase::Running || !can_list;
+        let has_begun = self.phase == AllocationPhase::Running || !can_list;
         if has_worker {
             self.reason = None;
-            self.enter(now, Phase::Running);
+            self.enter(now, AllocationPhase::Running);
         } else if self.has_joined {
             if (has_left && !can_list) || now.since(absent_since) >= ABSENT_MS_MAX {
                 self.stop(now);
@@ -195,9 +198,9 @@ impl Job {
             self.enter(
                 now,
                 if can_list && !self.is_over {
-                    Phase::Stopped
+                    AllocationPhase::Stopped
                 } else {
-                    Phase::Gone
+                    AllocationPhase::Gone
                 },
             );
             return None;
@@ -205,12 +208,12 @@ impl Job {
         let at = Now(now.0 + (STOP_PAUSE_MS << self.stop_failures));
         self.stop_failures += 1;
         if self.stop_failures >= STOP_FAILURES_MAX {
-            self.enter(now, Phase::Gone);
+            self.enter(now, AllocationPhase::Gone);
             return Some(format!(
                 "cannot be stopped, and is given up: stop it yourself: {error}"
             ));
         }
-        self.enter(now, Phase::MustStop { at });
+        self.enter(now, AllocationPhase::MustStop { at });
         self.reason = Some(format!("cannot be stopped: {error}"));
         self.reason.clone()
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Demand, Machine, Offer, Situation};
+use super::{Machine, Offer, PoolSituation, SweepDemand};
 use crate::ability::Abilities;
 use crate::id::WorkerId;
 use crate::job::POOL_LABEL;
@@ -22,7 +22,7 @@ pub(super) struct Supply<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Plan {
+pub(super) struct AllocationPlan {
     /// For each pool, the jobs that should be under way.
     pub jobs: Vec<usize>,
     /// Idle workers of pools that a group needs.
@@ -47,7 +47,7 @@ struct Suitable {
     members: usize,
 }
 
-pub(super) fn decide_jobs(situation: &Situation, supplies: &[Supply<'_>]) -> Plan {
+pub(super) fn decide_jobs(situation: &PoolSituation, supplies: &[Supply<'_>]) -> AllocationPlan {
     let machines = situation.machines.iter();
     let mut present: Vec<Present<'_>> = machines.map(|m| (m, m.load.clone())).collect();
     let empty = |supply: &Supply<'_>| Coming {
@@ -91,11 +91,11 @@ pub(super) fn decide_jobs(situation: &Situation, supplies: &[Supply<'_>]) -> Pla
         }
     }
     let jobs = coming.iter().map(|pool| pool.jobs.len()).collect();
-    Plan { jobs, keep }
+    AllocationPlan { jobs, keep }
 }
 
 /// In the order of the configuration. Trials without a GPU only use pools with GPUs if no other one suits them.
-fn suitable_pools(demand: &Demand, supplies: &[Supply<'_>]) -> Vec<Suitable> {
+fn suitable_pools(demand: &SweepDemand, supplies: &[Supply<'_>]) -> Vec<Suitable> {
     let check = |(pool, supply): (usize, &Supply<'_>)| {
         let worker = supply.offer.worker_for(&demand.spec);
         let members = check_fit(&demand.spec, &worker.labels, worker.memory, &worker.slots).ok()?;
@@ -114,7 +114,7 @@ fn suitable_pools(demand: &Demand, supplies: &[Supply<'_>]) -> Vec<Suitable> {
     suitable
 }
 
-fn take_present(demand: &Demand, machine: &Machine, load: &mut Load, wanted: usize) -> usize {
+fn take_present(demand: &SweepDemand, machine: &Machine, load: &mut Load, wanted: usize) -> usize {
     let has_time = machine.time.is_none_or(|t| t.is_enough(demand.save_ms));
     if has_time {
         take_free(&demand.spec, &machine.info, machine.abilities, load, wanted)
@@ -124,7 +124,7 @@ fn take_present(demand: &Demand, machine: &Machine, load: &mut Load, wanted: usi
 }
 
 /// The numerics class with room for the most members, and their number. Programs may mix classes, so they have none.
-fn largest_class<'a>(demand: &Demand, present: &[Present<'a>]) -> (Option<&'a str>, usize) {
+fn largest_class<'a>(demand: &SweepDemand, present: &[Present<'a>]) -> (Option<&'a str>, usize) {
     let mut classes: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     for (machine, load) in present {
         let class = demand
@@ -150,7 +150,7 @@ fn whole_groups(members: usize, group_size: (usize, usize)) -> usize {
 
 impl Coming {
     /// The members that could still be placed.
-    fn room_for(&self, demand: &Demand, pool: &Suitable) -> usize {
+    fn room_for(&self, demand: &SweepDemand, pool: &Suitable) -> usize {
         let room = |load: &Load| {
             take_free(
                 &demand.spec,
@@ -165,7 +165,13 @@ impl Coming {
     }
 
     /// Places up to `wanted` members, and adds jobs until there are `jobs_max`. Returns the number of members that have a place.
-    fn take(&mut self, demand: &Demand, pool: &Suitable, wanted: usize, jobs_max: usize) -> usize {
+    fn take(
+        &mut self,
+        demand: &SweepDemand,
+        pool: &Suitable,
+        wanted: usize,
+        jobs_max: usize,
+    ) -> usize {
         let mut taken = 0;
         for load in self
             .jobs

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::jobs::{Job, Phase};
+use super::jobs::{Allocation, AllocationPhase};
 use super::limit::Limit;
 use super::plan::Supply;
-use super::{ClusterError, Demand, Machine, PoolSettings, Reply, Request, Situation};
+use super::{ClusterError, Machine, PoolSettings, PoolSituation, Reply, Request, SweepDemand};
 use crate::id::Now;
 use crate::placement::check_fit;
 use crate::view::{JobDocument, PoolDocument};
@@ -29,7 +29,7 @@ const PAUSE_MS_MAX: u64 = 3_600_000;
 #[derive(Clone, Debug)]
 pub(super) struct Pool {
     pub settings: PoolSettings,
-    jobs: BTreeMap<String, Job>,
+    jobs: BTreeMap<String, Allocation>,
     /// Jobs whose worker has just joined.
     joined: Vec<String>,
     /// The result of the last list; `None` before the first one.
@@ -80,7 +80,7 @@ impl Pool {
 
     pub fn adopt(&mut self, now: Now, job: &str, has_joined: bool) {
         let job = self.jobs.entry(job.to_owned());
-        job.or_insert_with(|| Job::new(now, Phase::Queued, has_joined));
+        job.or_insert_with(|| Allocation::new(now, AllocationPhase::Queued, has_joined));
     }
 
     pub fn resume(&mut self) {
@@ -143,12 +143,13 @@ impl Pool {
     fn started(&mut self, now: Now, result: Result<(), ClusterError>) -> Option<String> {
         match result {
             Ok(()) => {
-                let accepted = self.count(|job| job.takes_room() && job.phase != Phase::Submitting);
+                let accepted =
+                    self.count(|job| job.takes_room() && job.phase != AllocationPhase::Submitting);
                 self.limit.as_mut()?.raise(accepted);
                 None
             }
             Err(ClusterError::Full(refusal)) => {
-                let limit = Limit::new(now, self.count(Job::takes_room), refusal);
+                let limit = Limit::new(now, self.count(Allocation::takes_room), refusal);
                 let reason = limit.reason();
                 self.limit.replace(limit).is_none().then_some(reason)
             }
@@ -160,7 +161,12 @@ impl Pool {
     }
 
     /// Takes in the workers of the fleet, by the names of their jobs.
-    pub fn observe(&mut self, now: Now, situation: &Situation, workers: &BTreeMap<&str, &Machine>) {
+    pub fn observe(
+        &mut self,
+        now: Now,
+        situation: &PoolSituation,
+        workers: &BTreeMap<&str, &Machine>,
+    ) {
         let mut own = Vec::new();
         for (name, job) in &mut self.jobs {
             let worker = workers.get(name.as_str());
@@ -185,7 +191,7 @@ impl Pool {
     }
 
     /// Notes it if none of the pool's workers could ever run the trials of a sweep.
-    fn check_workers(&mut self, now: Now, demand: &Demand, workers: &[&Machine]) {
+    fn check_workers(&mut self, now: Now, demand: &SweepDemand, workers: &[&Machine]) {
         let lacks = workers
             .iter()
             .map(|worker| Some((worker.job()?, lack(demand, worker)?)));
@@ -215,7 +221,7 @@ impl Pool {
         misfits.map(|(sweep, misfit)| (sweep.as_str(), misfit.reason.as_str()))
     }
 
-    fn count(&self, counts: fn(&Job) -> bool) -> usize {
+    fn count(&self, counts: fn(&Allocation) -> bool) -> usize {
         self.jobs.values().filter(|job| counts(job)).count()
     }
 
@@ -226,11 +232,11 @@ impl Pool {
         let mut room = self.settings.max.saturating_sub(self.jobs.len());
         // When more jobs are tried, the plan must see all the room, or a group that needs several of them would get none.
         if let Some(limit) = self.limit.as_ref().filter(|limit| !limit.is_due) {
-            room = room.min(limit.room(self.count(Job::takes_room)));
+            room = room.min(limit.room(self.count(Allocation::takes_room)));
         }
         Supply {
             offer: &self.settings.offer,
-            under_way: self.count(Job::is_under_way),
+            under_way: self.count(Allocation::is_under_way),
             room: if is_open { room } else { 0 },
             unsuitable: self.unsuitable().map(|(sweep, _)| sweep).collect(),
         }
@@ -245,7 +251,7 @@ impl Pool {
     ) -> Vec<Request> {
         let joined = self.joined.drain(..);
         let mut requests: Vec<Request> = joined.map(|job| Request::MarkJoined { job }).collect();
-        let under_way = self.count(Job::is_under_way);
+        let under_way = self.count(Allocation::is_under_way);
         self.cancel_surplus(now, under_way.saturating_sub(wanted));
         // After a pause, one job shows whether the pool works again.
         let under_way_max = if self.failures.count >= FAILURES_MAX {
@@ -259,13 +265,15 @@ impl Pool {
             .take_if(|limit| limit.is_due && wanted <= under_way);
         let room = match &self.limit {
             _ if is_failing => 0,
-            Some(limit) => limit.room(self.count(Job::takes_room)),
+            Some(limit) => limit.room(self.count(Allocation::takes_room)),
             None => usize::MAX,
         };
         for _ in (under_way..wanted.min(under_way_max)).take(room) {
             let job = new_name(&self.settings.name);
-            self.jobs
-                .insert(job.clone(), Job::new(now, Phase::Submitting, false));
+            self.jobs.insert(
+                job.clone(),
+                Allocation::new(now, AllocationPhase::Submitting, false),
+            );
             requests.push(Request::Start { job });
         }
         // Attempts to stop a job are limited, so none is spent on a cluster that does not answer.
@@ -276,20 +284,20 @@ impl Pool {
                 job.stop(now);
             }
             match job.phase {
-                Phase::MustStop { at } if now >= at && can_stop => {
-                    job.enter(now, Phase::Stopping);
+                AllocationPhase::MustStop { at } if now >= at && can_stop => {
+                    job.enter(now, AllocationPhase::Stopping);
                     let has_failed = job.failure.is_some();
                     let job = name.clone();
                     requests.push(Request::Stop { job, has_failed });
                 }
-                Phase::Gone => {
+                AllocationPhase::Gone => {
                     // The failures may have been refusals for lack of the room that this job leaves.
                     self.failures.paused_until.take_if(|_| job.has_joined);
                     requests.push(Request::Forget { job: name.clone() });
                 }
                 _ => {}
             }
-            job.phase != Phase::Gone
+            job.phase != AllocationPhase::Gone
         });
         if self.must_list(now) {
             self.is_listing = true;
@@ -306,8 +314,8 @@ impl Pool {
             return;
         }
         let jobs = self.jobs.values_mut();
-        let queued = jobs.filter(|job| job.phase == Phase::Queued && !job.has_joined);
-        let mut queued: Vec<&mut Job> = queued.collect();
+        let queued = jobs.filter(|job| job.phase == AllocationPhase::Queued && !job.has_joined);
+        let mut queued: Vec<&mut Allocation> = queued.collect();
         queued.sort_by_key(|job| job.since);
         queued
             .into_iter()
@@ -325,7 +333,7 @@ impl Pool {
         let Some((at, result)) = &self.listed else {
             return true;
         };
-        let pause_ms = |job: &Job| match now.since(job.since) {
+        let pause_ms = |job: &Allocation| match now.since(job.since) {
             ms if self.is_released => Some((ms / 2).clamp(LIST_RELEASED_MS, LIST_SOON_MS)),
             _ if job.has_worker && job.is_active() => None,
             _ if job.has_joined && job.is_active() => Some(LIST_SOON_MS),
@@ -351,11 +359,11 @@ impl Pool {
             (None, Some(limit)) => ("full", Some(limit.reason())),
             (None, None) => ("ready", failure),
         };
-        let job = |(name, job): (&String, &Job)| JobDocument {
+        let job = |(name, job): (&String, &Allocation)| JobDocument {
             job: name.clone(),
             state: match job.phase {
                 _ if job.has_worker => "working",
-                Phase::Running if job.is_under_way() => "starting",
+                AllocationPhase::Running if job.is_under_way() => "starting",
                 _ if job.is_under_way() => "waiting",
                 _ => "ending",
             }
@@ -396,7 +404,7 @@ impl Failures {
 }
 
 /// Why a worker could not run the trials of a sweep even if it were new and idle.
-fn lack(demand: &Demand, worker: &Machine) -> Option<String> {
+fn lack(demand: &SweepDemand, worker: &Machine) -> Option<String> {
     let info = &worker.info;
     if let Err(skip) = check_fit(&demand.spec, &info.labels, info.memory, &info.slots) {
         return Some(format!("{skip}; make the pool's jobs match its offers"));

@@ -6,7 +6,7 @@
 
 use serde_json::json;
 
-use super::{Data, JOB_TAG, Job, Package, Retraining, State};
+use super::{Data, JOB_TAG, Package, Retraining, RetrainingTask, State};
 use crate::cluster::{Cluster, Sweep, SweepState};
 use crate::command::{Command, SweepAction};
 use crate::id::{Digest, WallMs};
@@ -17,7 +17,7 @@ use crate::spec::{DeploymentSpec, Notify, Spec, check};
 const DIFFER_PERCENT: u8 = 10;
 
 /// What the leader knows about a deployment.
-pub struct Situation<'a> {
+pub struct DeploymentSituation<'a> {
     pub cluster: &'a Cluster,
     pub name: &'a str,
     pub deployment: &'a DeploymentSpec,
@@ -54,7 +54,7 @@ pub struct RolloutSettings {
 
 /// If a step is refused for another reason than a name that is taken, the retraining ends with that reason.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
+pub enum RetrainingStep {
     Submit(Command),
     /// The only step that may be refused without consequences.
     Resume(Command),
@@ -66,7 +66,7 @@ pub enum Step {
 }
 
 /// The next step; `None` if there is nothing to do now.
-pub fn decide(retraining: &Retraining, now: &Situation<'_>) -> Option<Step> {
+pub fn decide(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Option<RetrainingStep> {
     let step = match retraining.state {
         State::Wanted | State::Judging => run_job(retraining, now),
         State::Packaging => {
@@ -79,12 +79,17 @@ pub fn decide(retraining: &Retraining, now: &Situation<'_>) -> Option<Step> {
         State::RollingOut => Ok(await_rollout(retraining, now)),
         State::Ended => Ok(None),
     };
-    step.unwrap_or_else(|reason| Some(Step::Store(retraining.end(reason, now.time()))))
+    step.unwrap_or_else(|reason| Some(RetrainingStep::Store(retraining.end(reason, now.time()))))
 }
 
 /// The command that stops or deletes the sweep of a job that is no longer needed. One that has failed stays, for its log.
-pub fn remove_job(retraining: &Retraining, now: &Situation<'_>) -> Option<Command> {
-    let jobs = [Job::Choose, Job::Judge, Job::Package].into_iter();
+pub fn remove_job(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Option<Command> {
+    let jobs = [
+        RetrainingTask::Choose,
+        RetrainingTask::Judge,
+        RetrainingTask::Package,
+    ]
+    .into_iter();
     let mut done = jobs.filter(|job| retraining.job() != Some(*job));
     done.find_map(|job| {
         let sweep = now.sweep(retraining, job.name())?;
@@ -98,19 +103,19 @@ pub fn remove_job(retraining: &Retraining, now: &Situation<'_>) -> Option<Comman
 }
 
 /// A step, nothing, or the reason why the retraining ends.
-type Decision = Result<Option<Step>, String>;
+type RetrainingDecision = Result<Option<RetrainingStep>, String>;
 
-impl Job {
+impl RetrainingTask {
     fn name(self) -> &'static str {
         match self {
-            Job::Choose => "choose",
-            Job::Judge => "judge",
-            Job::Package => "package",
+            RetrainingTask::Choose => "choose",
+            RetrainingTask::Judge => "judge",
+            RetrainingTask::Package => "package",
         }
     }
 }
 
-impl Situation<'_> {
+impl DeploymentSituation<'_> {
     fn time(&self) -> i64 {
         i64::try_from(self.at.0).unwrap_or(i64::MAX)
     }
@@ -129,8 +134,8 @@ impl Situation<'_> {
         self.cluster.sweep_requested(request)
     }
 
-    fn submit(&self, request: u64, spec: &Spec, dataset: Option<Digest>) -> Step {
-        Step::Submit(Command::SubmitSweep {
+    fn submit(&self, request: u64, spec: &Spec, dataset: Option<Digest>) -> RetrainingStep {
+        RetrainingStep::Submit(Command::SubmitSweep {
             request,
             // With the log index in it, a name that is taken only delays the start.
             name: format!("{}-{}", spec.name, self.cluster.applied().0),
@@ -164,7 +169,7 @@ impl Situation<'_> {
     }
 }
 
-fn run_job(retraining: &Retraining, now: &Situation<'_>) -> Decision {
+fn run_job(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
     let Some(job) = retraining.job() else {
         return Ok(None);
     };
@@ -175,13 +180,19 @@ fn run_job(retraining: &Retraining, now: &Situation<'_>) -> Decision {
     };
     match sweep.state {
         // A command such as `run` pauses the sweeps that it finds in its data directory.
-        SweepState::Paused => Ok(Some(Step::Resume(now.control(sweep, SweepAction::Resume)))),
+        SweepState::Paused => Ok(Some(RetrainingStep::Resume(
+            now.control(sweep, SweepAction::Resume),
+        ))),
         _ if sweep.state.is_terminal() => Err(describe_end(sweep)),
         _ => Ok(None),
     }
 }
 
-fn job_spec(retraining: &Retraining, job: Job, now: &Situation<'_>) -> Result<Spec, String> {
+fn job_spec(
+    retraining: &Retraining,
+    job: RetrainingTask,
+    now: &DeploymentSituation<'_>,
+) -> Result<Spec, String> {
     let name = now.name;
     let spec = json!({
         "kind": "sweep",
@@ -214,7 +225,7 @@ fn describe_end(sweep: &Sweep) -> String {
 }
 
 /// Submits the search or the refit that a job has prepared. Programs and addresses only come from the spec that a user has applied.
-fn start_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
+fn start_sweep(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
     if let Some(comparison) = retraining.comparison.as_ref().filter(|c| !c.is_better()) {
         let metric = &comparison.metric;
         return Err(if comparison.is_worse() {
@@ -229,7 +240,7 @@ fn start_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
     let purpose = if is_search { "search" } else { "refit" };
     if let Some(sweep) = now.sweep(retraining, purpose) {
         let name = Some(sweep.name.clone());
-        return Ok(Some(Step::Store(if is_search {
+        return Ok(Some(RetrainingStep::Store(if is_search {
             Retraining {
                 sweep: name,
                 ..retraining.in_state(State::Searching)
@@ -259,7 +270,7 @@ fn start_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
     Ok(Some(now.submit(request, &spec, next.dataset)))
 }
 
-fn await_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
+fn await_sweep(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
     let name = retraining.last_sweep().unwrap_or_default();
     let sweep = now.cluster.sweep_named(name);
     let sweep = sweep.and_then(|id| now.cluster.sweep(id));
@@ -274,11 +285,14 @@ fn await_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
         _ if sweep.state.is_terminal() => return Err(describe_end(sweep)),
         _ => return Ok(None),
     };
-    Ok(Some(Step::Store(retraining.in_state(next))))
+    Ok(Some(RetrainingStep::Store(retraining.in_state(next))))
 }
 
 /// The servers of a deployment without an alias switch to each version that is registered.
-fn check_may_register(retraining: &Retraining, now: &Situation<'_>) -> Result<(), String> {
+fn check_may_register(
+    retraining: &Retraining,
+    now: &DeploymentSituation<'_>,
+) -> Result<(), String> {
     let model = &now.deployment.model;
     let sweep = retraining.last_sweep().unwrap_or_default();
     match retraining.doubt() {
@@ -289,7 +303,7 @@ fn check_may_register(retraining: &Retraining, now: &Situation<'_>) -> Result<()
     }
 }
 
-fn register(retraining: &Retraining, now: &Situation<'_>) -> Decision {
+fn register(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
     now.check_served(retraining)?;
     check_may_register(retraining, now)?;
     let package = retraining.package.clone();
@@ -301,10 +315,10 @@ fn register(retraining: &Retraining, now: &Situation<'_>) -> Decision {
             ..retraining.end("the servers switch to the newest version", now.time())
         },
     };
-    Ok(Some(Step::Register(registered, package)))
+    Ok(Some(RetrainingStep::Register(registered, package)))
 }
 
-fn roll_out(retraining: &Retraining, now: &Situation<'_>) -> Decision {
+fn roll_out(retraining: &Retraining, now: &DeploymentSituation<'_>) -> RetrainingDecision {
     now.check_served(retraining)?;
     let settings = now.deployment.selector().zip(now.deployment.on_drift());
     let ((alias, on_drift), version) = settings
@@ -337,15 +351,15 @@ fn roll_out(retraining: &Retraining, now: &Situation<'_>) -> Decision {
         step_time_ms: on_drift.step_time.map(|time| time.0),
     };
     let rolling_out = retraining.in_state(State::RollingOut);
-    Ok(Some(Step::RollOut(rolling_out, settings)))
+    Ok(Some(RetrainingStep::RollOut(rolling_out, settings)))
 }
 
-fn await_rollout(retraining: &Retraining, now: &Situation<'_>) -> Option<Step> {
+fn await_rollout(retraining: &Retraining, now: &DeploymentSituation<'_>) -> Option<RetrainingStep> {
     let is_own = |rollout: &&Rollout| Some(rollout.version) == retraining.version;
     let (replaced, reason) = match now.rollout.filter(is_own) {
         Some(rollout) => (rollout.is_promoted, rollout.end.as_deref()?),
         None => (now.served == retraining.version, "its rollout has ended"),
     };
     let ended = retraining.end(reason, now.time());
-    Some(Step::Store(Retraining { replaced, ..ended }))
+    Some(RetrainingStep::Store(Retraining { replaced, ..ended }))
 }

@@ -14,14 +14,22 @@ fn spec(rest: &str) -> String {
 }
 
 /// The step for a deployment that serves version 1, with these keys in `on_drift`.
-fn step(retraining: &Retraining, on_drift: Value, rollout: Option<Rollout>) -> Option<Step> {
+fn step(
+    retraining: &Retraining,
+    on_drift: Value,
+    rollout: Option<Rollout>,
+) -> Option<RetrainingStep> {
     let file = json!({ "model": "m@live", "monitor": { "on_drift": on_drift } });
     step_for(file, retraining, rollout)
 }
 
-fn step_for(file: Value, retraining: &Retraining, rollout: Option<Rollout>) -> Option<Step> {
+fn step_for(
+    file: Value,
+    retraining: &Retraining,
+    rollout: Option<Rollout>,
+) -> Option<RetrainingStep> {
     let deployment = StoredDeploymentSpec::from(file);
-    let situation = Situation {
+    let situation = DeploymentSituation {
         cluster: &Cluster::default(),
         name: "-d",
         deployment: &deployment,
@@ -37,7 +45,7 @@ fn step_for(file: Value, retraining: &Retraining, rollout: Option<Rollout>) -> O
 
 fn reason(retraining: &Retraining) -> Option<String> {
     match step(retraining, json!({ "run": "a" }), None)? {
-        Step::Store(stored) => stored.reason,
+        RetrainingStep::Store(stored) => stored.reason,
         _ => None,
     }
 }
@@ -134,7 +142,7 @@ fn a_model_in_doubt_waits_for_a_user() {
             ..in_state(state)
         };
         let file = json!({ "model": model, "monitor": { "on_drift": { "run": "a" } } });
-        let Some(Step::Store(ended)) = step_for(file, &retraining, None) else {
+        let Some(RetrainingStep::Store(ended)) = step_for(file, &retraining, None) else {
             panic!("{retraining:?} goes on");
         };
         assert!(ended.has_ended() && !ended.replaced);
@@ -151,7 +159,7 @@ fn predictions_may_differ_if_labels_show_that_the_model_is_better() {
             ..in_state(State::Registered)
         };
         match step(&registered, on_drift, None) {
-            Some(Step::RollOut(_, settings)) => settings.differ,
+            Some(RetrainingStep::RollOut(_, settings)) => settings.differ,
             other => panic!("{other:?}"),
         }
     };
@@ -198,7 +206,7 @@ fn a_job_cannot_choose_a_program_or_an_address() {
     let other = chosen("command: [other]\nfiles: []");
     assert!(reason(&other).unwrap().contains("another program"));
     let notifies = chosen("command: [train]\nfiles: []\nnotify: { url: 'http://a' }");
-    let Some(Step::Submit(Command::SubmitSweep { spec: text, .. })) =
+    let Some(RetrainingStep::Submit(Command::SubmitSweep { spec: text, .. })) =
         step(&notifies, json!({ "run": "a" }), None)
     else {
         panic!("nothing is submitted");

@@ -13,7 +13,7 @@ use bonfire_spec::spec::{self, Activation, ModelSpec, Reading};
 use prost::Message;
 use safetensors::SafeTensors;
 
-use self::format::{Attribute, DOUBLE, FLOAT, INT64, Model, OperatorSet, STRING, ValueInfo};
+use self::format::{Attribute, DOUBLE, FLOAT, INT64, ModelProto, OperatorSet, STRING, ValueInfo};
 use self::graph::{Builder, ML, Name};
 
 /// Score of masked tokens, as in training. Minus infinity would be more usual.
@@ -73,7 +73,7 @@ pub fn convert(
         domain: domain.to_owned(),
         version,
     });
-    let model = Model {
+    let model = ModelProto {
         ir_version: 8,
         producer_name: "bonfire".to_owned(),
         producer_version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -99,7 +99,7 @@ type Panels = Vec<Line>;
 
 /// Up to [`LANES`] queries of a head.
 #[derive(Clone, Copy)]
-struct Tile {
+struct QueryTile {
     /// The index of the head among those of all rows.
     head: usize,
     /// The position of the first query.
@@ -181,10 +181,10 @@ impl Attention {
         vec![Line::default(); self.width.div_ceil(LANES) * self.lines()]
     }
 
-    fn tiles(&self, head: usize) -> impl Iterator<Item = Tile> {
+    fn tiles(&self, head: usize) -> impl Iterator<Item = QueryTile> {
         (0..self.positions).step_by(LANES).map(move |first| {
             let end = self.positions.min(first + LANES);
-            Tile {
+            QueryTile {
                 head,
                 first,
                 queries: end - first,
@@ -231,13 +231,13 @@ impl Attention {
         1.0 / (self.width as f32).sqrt()
     }
 
-    fn padding_of(&self, tile: Tile) -> &[bool] {
+    fn padding_of(&self, tile: QueryTile) -> &[bool] {
         &self.is_padding[tile.head / self.heads * self.positions..][..tile.keys]
     }
 
     /// The softmax of the scores.
     #[inline(always)]
-    fn weights(&self, tile: Tile, q: &Panels, k: &Panels) -> Vec<Line> {
+    fn weights(&self, tile: QueryTile, q: &Panels, k: &Panels) -> Vec<Line> {
         let mut scores = self.dot_products(tile, q, k);
         let scale = self.scale();
         for score in bytemuck::cast_slice_mut::<_, f32>(&mut scores) {
@@ -258,7 +258,7 @@ impl Attention {
     }
 
     #[inline(always)]
-    fn drop_out(&self, tile: Tile, values: &mut [Line]) {
+    fn drop_out(&self, tile: QueryTile, values: &mut [Line]) {
         let Some(mask) = self.dropout else { return };
         let first = (tile.head * self.positions * self.positions + tile.first) as u32;
         for (index, value) in bytemuck::cast_slice_mut::<_, f32>(values)
@@ -274,7 +274,7 @@ impl Attention {
 
     /// The dot product of each key's features with each query's features. Lines of zeros fill up the keys to a multiple of [`ROWS`].
     #[inline(always)]
-    fn dot_products(&self, tile: Tile, by_query: &Panels, by_key: &Panels) -> Vec<Line> {
+    fn dot_products(&self, tile: QueryTile, by_query: &Panels, by_key: &Panels) -> Vec<Line> {
         let mut features = vec![[Line::default(); LANES]; self.width.div_ceil(LANES)];
         for (features, panel) in features.iter_mut().zip(by_query.chunks(self.lines())) {
             let queries = &panel[tile.first..][..LANES];
@@ -287,7 +287,13 @@ impl Attention {
     }
 
     /// Adds the weighted sum of the keys' features to those of each query.
-    fn sum_over_keys(&self, tile: Tile, by_key: &Panels, weights: &[Line], by_query: &mut Panels) {
+    fn sum_over_keys(
+        &self,
+        tile: QueryTile,
+        by_key: &Panels,
+        weights: &[Line],
+        by_query: &mut Panels,
+    ) {
         for (keys, queries) in by_key
             .chunks(self.lines())
             .zip(by_query.chunks_mut(self.lines()))
@@ -303,7 +309,7 @@ impl Attention {
     /// Adds the weighted sum of the queries' features to those of each key.
     fn sum_over_queries(
         &self,
-        tile: Tile,
+        tile: QueryTile,
         by_query: &Panels,
         weights: &[Line],
         by_key: &mut Panels,

@@ -14,7 +14,7 @@ use std::ops::Range;
 use burn::tensor::bf16;
 
 use super::matmul::{BLOCK_DEPTH, Matrix, Number, offsets};
-use super::panels::{Dense, with_panels};
+use super::panels::{DenseMatrix, with_panels};
 use super::tiles::{GROUP_ROWS, Operands};
 use super::vector::vectorized;
 
@@ -85,7 +85,7 @@ impl Number for bf16 {
 
     fn multiply(
         left: Matrix<'_, bf16>,
-        right: Dense<'_, bf16>,
+        right: DenseMatrix<'_, bf16>,
         bias: &[f32],
         output: &mut [&mut [bf16]],
     ) {
@@ -109,7 +109,7 @@ impl Number for bf16 {
 #[inline(always)]
 fn add_product(
     left: Matrix<'_, bf16>,
-    right: Dense<'_, bf16>,
+    right: DenseMatrix<'_, bf16>,
     output: &mut [&mut [f32]],
     add: &dyn Fn(Operands<'_, '_>),
 ) {
@@ -149,14 +149,14 @@ fn add_product(
 
 /// Makes one row of pairs from each two rows of a block of the right side. The result is stored in `memory`.
 #[inline(always)]
-fn pair_rows<'a>(block: Dense<'_, bf16>, memory: &'a mut [f32]) -> Dense<'a> {
+fn pair_rows<'a>(block: DenseMatrix<'_, bf16>, memory: &'a mut [f32]) -> DenseMatrix<'a> {
     let depth = block.depth.div_ceil(2);
     let pairs = &mut memory[..depth * block.width];
     if block.is_transposed {
         for (column, pairs) in pairs.chunks_mut(depth).enumerate() {
             pair_up(block.stored(column), pairs.iter_mut());
         }
-        return Dense::of_transposed(pairs, depth);
+        return DenseMatrix::of_transposed(pairs, depth);
     }
     let zeros = vec![bf16::ZERO; block.width];
     for (row, pairs) in (0..).step_by(2).zip(pairs.chunks_mut(block.width)) {
@@ -167,23 +167,23 @@ fn pair_rows<'a>(block: Dense<'_, bf16>, memory: &'a mut [f32]) -> Dense<'a> {
         };
         interleave(block.stored(row), second, pairs);
     }
-    Dense::of(pairs, block.width)
+    DenseMatrix::of(pairs, block.width)
 }
 
 /// Reads the values at some offsets, from any position.
-struct Reader<'a> {
+struct OffsetReader<'a> {
     offsets: &'a [usize],
     /// The same offsets, if enough of them are neighbours.
     runs: Option<Vec<Range<usize>>>,
 }
 
-impl<'a> Reader<'a> {
-    fn new(offsets: &'a [usize]) -> Reader<'a> {
+impl<'a> OffsetReader<'a> {
+    fn new(offsets: &'a [usize]) -> OffsetReader<'a> {
         let runs = offsets.chunk_by(|a, b| a + 1 == *b);
         let runs: Vec<_> = runs.map(|run| run[0]..run[0] + run.len()).collect();
         let are_long = runs.len() == 1 || runs.len() * RUN_MIN <= offsets.len();
         let runs = are_long.then_some(runs);
-        Reader { offsets, runs }
+        OffsetReader { offsets, runs }
     }
 
     /// The values are copied to `buffer` unless all are neighbours.
@@ -211,7 +211,7 @@ impl<'a> Reader<'a> {
 /// Writes the pairs of each row to one of `packed`.
 #[inline(always)]
 fn pack_rows<'a>(block: Matrix<'_, bf16>, packed: impl Iterator<Item = &'a mut [f32]>) {
-    let reader = Reader::new(block.columns);
+    let reader = OffsetReader::new(block.columns);
     let mut buffer = [bf16::ZERO; BLOCK_DEPTH];
     for (row, packed) in block.rows.iter().zip(packed) {
         let values = reader.read(&block.values[*row..], &mut buffer);
@@ -226,7 +226,7 @@ fn pack_columns<'a>(block: Matrix<'_, bf16>, packed: impl Iterator<Item = &'a mu
     let mut one = zeros;
     let mut other = zeros;
     for (rows, packed) in block.rows.chunks(GROUP_ROWS).zip(packed) {
-        let reader = Reader::new(rows);
+        let reader = OffsetReader::new(rows);
         for (columns, packed) in block.columns.chunks(2).zip(packed.chunks_mut(GROUP_ROWS)) {
             let first = reader.read(&block.values[columns[0]..], &mut one);
             let second = match columns.get(1) {

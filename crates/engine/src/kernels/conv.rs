@@ -15,7 +15,7 @@ use super::matmul::{Matrix, Number, offsets, product, sum_rows};
 use super::operation::{
     Values, bias_or_zeros, channels_first, channels_last, flat, has_kernels, on_tensors,
 };
-use super::panels::Dense;
+use super::panels::DenseMatrix;
 use super::vector::{chunk_of_rows, generate};
 use crate::device::half::{in_f32, layer_in_f32};
 use crate::device::is_cpu;
@@ -93,13 +93,13 @@ fn on_cpu<T: Number>(conv: Conv, tensors: [DispatchTensor; 3]) -> Tensor<4> {
         let x = Padded::new(&x, conv.inputs, conv.axes.map(|a| (a.size, a.padding)));
         let rows = x.positions(conv.axes.map(|a| offsets(a.outputs(), a.stride)));
         let columns = x.window(conv.axes.map(|a| offsets(a.kernel, a.dilation)));
-        let weights = Dense::of(&weight, conv.outputs);
+        let weights = DenseMatrix::of(&weight, conv.outputs);
         let y = product(x.matrix(&rows, &columns), weights, Some(&bias));
         let backward = move |dy, [needs_x, needs_weight, needs_bias]: [bool; 3]| {
             let dy = Values::<T>::of(dy);
             let windows = x.matrix(&rows, &columns).transposed();
-            let dweight =
-                needs_weight.then(|| flat(product(windows, Dense::of(&dy, conv.outputs), None)));
+            let dweight = needs_weight
+                .then(|| flat(product(windows, DenseMatrix::of(&dy, conv.outputs), None)));
             let dbias = needs_bias.then(|| flat(sum_rows(&dy, conv.outputs)));
             let dx = needs_x.then(|| flat(conv.input_gradient(&dy, &weight)));
             [dx, dweight, dbias]
@@ -217,7 +217,7 @@ impl Conv {
                     continue;
                 }
                 let weights = self.select(weight, &weight_rows, &weight_columns);
-                let weights = Dense::of_transposed(&weights, weights.len() / self.inputs);
+                let weights = DenseMatrix::of_transposed(&weights, weights.len() / self.inputs);
                 let pixels = [(down, top), (across, left)]
                     .map(|(axis, first)| (first..axis.size).step_by(axis.stride));
                 let rows = dy.positions(pixels.clone().map(|pixels| offsets(pixels.len(), 1)));

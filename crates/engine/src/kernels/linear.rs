@@ -9,7 +9,7 @@ use super::cast::cast;
 use super::gpu;
 use super::matmul::{Matrix, Number, offsets, product, sum_rows};
 use super::operation::{Values, bias_or_zeros, flat, has_kernels, on_tensors};
-use super::panels::Dense;
+use super::panels::DenseMatrix;
 use crate::device::half::{is_half, layer_in_f32};
 
 /// With fewer rows, packing the weights takes longer than burn's product.
@@ -55,12 +55,14 @@ fn dense<T: Number, const D: usize>(
         let [x, weight] = [x, weight].map(Values::<T>::of);
         let bias = Values::<f32>::of(bias);
         let y = with_rows(&x, inputs, |x| {
-            product(x, Dense::of(&weight, outputs), Some(&bias))
+            product(x, DenseMatrix::of(&weight, outputs), Some(&bias))
         });
         let backward = move |dy, [needs_x, needs_weight, needs_bias]: [bool; 3]| {
             let dy = Values::<T>::of(dy);
-            let dx = |dy: Matrix<'_, T>| product(dy, Dense::of_transposed(&weight, outputs), None);
-            let dweight = |x: Matrix<'_, T>| product(x.transposed(), Dense::of(&dy, outputs), None);
+            let dx =
+                |dy: Matrix<'_, T>| product(dy, DenseMatrix::of_transposed(&weight, outputs), None);
+            let dweight =
+                |x: Matrix<'_, T>| product(x.transposed(), DenseMatrix::of(&dy, outputs), None);
             let dweight = needs_weight.then(|| flat(with_rows(&x, inputs, dweight)));
             let dbias = needs_bias.then(|| flat(sum_rows(&dy, outputs)));
             let dx = needs_x.then(|| flat(with_rows(&dy, outputs, dx)));

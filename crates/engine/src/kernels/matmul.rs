@@ -14,7 +14,7 @@ use std::ops::Range;
 use burn::tensor::Element;
 use bytemuck::Pod;
 
-use super::panels::{Dense, with_panels};
+use super::panels::{DenseMatrix, with_panels};
 use super::tiles::{Operands, TILE_COLUMNS, TILE_ROWS, add_block};
 use super::vector::{column_sums, generate_rectangles, map_tasks};
 
@@ -68,7 +68,7 @@ pub(super) trait Number: Element + Pod {
     /// Computes the product on this thread, and adds `bias` to each row. Each row of `output` begins as the rounded bias.
     fn multiply(
         left: Matrix<'_, Self>,
-        right: Dense<'_, Self>,
+        right: DenseMatrix<'_, Self>,
         bias: &[f32],
         output: &mut [&mut [Self]],
     );
@@ -84,7 +84,7 @@ impl Number for f32 {
         value
     }
 
-    fn multiply(left: Matrix<'_>, right: Dense<'_>, _: &[f32], output: &mut [&mut [f32]]) {
+    fn multiply(left: Matrix<'_>, right: DenseMatrix<'_>, _: &[f32], output: &mut [&mut [f32]]) {
         add_product(left, right, output, &add_block);
     }
 }
@@ -92,7 +92,7 @@ impl Number for f32 {
 /// Packs the right side block by block, and calls `add` with each block.
 fn add_product(
     left: Matrix<'_>,
-    right: Dense<'_>,
+    right: DenseMatrix<'_>,
     output: &mut [&mut [f32]],
     add: &dyn Fn(Operands<'_, '_>),
 ) {
@@ -112,7 +112,7 @@ fn add_product(
 /// and any number of threads.
 pub(super) fn product<T: Number>(
     left: Matrix<'_, T>,
-    right: Dense<'_, T>,
+    right: DenseMatrix<'_, T>,
     bias: Option<&[f32]>,
 ) -> Vec<T> {
     let shape = [left.rows.len(), right.width];

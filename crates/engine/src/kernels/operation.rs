@@ -242,9 +242,10 @@ fn record<B: Backend, const N: usize>(
         BackendTensor::Autodiff(input) => input.node(),
         input => Autodiff::<B>::from_inner(input.float()).node(),
     });
-    let prepared = Backward::<B, N>::prepare::<NoCheckpointing>(Step, nodes).compute_bound();
+    let prepared =
+        Backward::<B, N>::prepare::<NoCheckpointing>(BackwardStep, nodes).compute_bound();
     BackendTensor::Autodiff(match prepared.stateful() {
-        OpsKind::Tracked(prepared) => prepared.finish(Saved(Arc::new(backward)), output),
+        OpsKind::Tracked(prepared) => prepared.finish(SavedForBackward(Arc::new(backward)), output),
         OpsKind::UnTracked(prepared) => prepared.finish(output),
     })
 }
@@ -253,19 +254,19 @@ type BackwardPass<T, const N: usize> = dyn Fn(T, [bool; N]) -> [Option<T>; N] + 
 
 /// What autodiff keeps until the backward pass.
 #[derive(Clone)]
-struct Saved<T, const N: usize>(Arc<BackwardPass<T, N>>);
+struct SavedForBackward<T, const N: usize>(Arc<BackwardPass<T, N>>);
 
-impl<T, const N: usize> fmt::Debug for Saved<T, N> {
+impl<T, const N: usize> fmt::Debug for SavedForBackward<T, N> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("a backward pass")
     }
 }
 
 #[derive(Debug)]
-struct Step;
+struct BackwardStep;
 
-impl<B: Backend, const N: usize> Backward<B, N> for Step {
-    type State = Saved<FloatTensor<B>, N>;
+impl<B: Backend, const N: usize> Backward<B, N> for BackwardStep {
+    type State = SavedForBackward<FloatTensor<B>, N>;
 
     fn backward(self, ops: Ops<Self::State, N>, gradients: &mut Gradients, _: &mut Checkpointer) {
         let needs = ops.parents.each_ref().map(Option::is_some);

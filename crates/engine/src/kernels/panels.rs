@@ -13,7 +13,7 @@ const ROWS_TOGETHER: usize = 8;
 
 /// A part of a row-major matrix, or the transpose of that part. It has `depth` rows and `width` columns.
 #[derive(Clone, Copy)]
-pub(super) struct Dense<'a, T = f32> {
+pub(super) struct DenseMatrix<'a, T = f32> {
     values: &'a [T],
     /// The distance between two stored rows.
     stride: usize,
@@ -22,10 +22,10 @@ pub(super) struct Dense<'a, T = f32> {
     pub is_transposed: bool,
 }
 
-impl<'a, T> Dense<'a, T> {
+impl<'a, T> DenseMatrix<'a, T> {
     /// A row-major matrix with `width` columns.
     pub fn of(values: &'a [T], width: usize) -> Self {
-        Dense {
+        DenseMatrix {
             values,
             stride: width,
             depth: values.len() / width,
@@ -36,11 +36,11 @@ impl<'a, T> Dense<'a, T> {
 
     /// The transpose of a row-major matrix with `depth` columns.
     pub fn of_transposed(values: &'a [T], depth: usize) -> Self {
-        Dense::of(values, depth).transposed()
+        DenseMatrix::of(values, depth).transposed()
     }
 
     pub fn transposed(self) -> Self {
-        Dense {
+        DenseMatrix {
             depth: self.width,
             width: self.depth,
             is_transposed: !self.is_transposed,
@@ -50,7 +50,7 @@ impl<'a, T> Dense<'a, T> {
 
     pub fn columns(self, columns: Range<usize>) -> Self {
         let step = if self.is_transposed { self.stride } else { 1 };
-        Dense {
+        DenseMatrix {
             values: &self.values[columns.start * step..],
             width: columns.len(),
             ..self
@@ -82,7 +82,7 @@ impl<'a, T> Dense<'a, T> {
 
 /// Cuts `block` into panels of [`LANES`] columns, and calls `work` with the lines of one panel after the other. Zeros fill up the last
 /// panel.
-pub(super) fn with_panels(block: Dense<'_>, work: impl FnOnce(&[Line])) {
+pub(super) fn with_panels(block: DenseMatrix<'_>, work: impl FnOnce(&[Line])) {
     thread_local! {
         /// The same memory each time is still in the cache, and need not be cleared.
         static MEMORY: Cell<Vec<Line>> = const { Cell::new(Vec::new()) };
@@ -95,7 +95,7 @@ pub(super) fn with_panels(block: Dense<'_>, work: impl FnOnce(&[Line])) {
     MEMORY.set(memory);
 }
 
-fn pack(block: Dense<'_>, lines: &mut [Line]) {
+fn pack(block: DenseMatrix<'_>, lines: &mut [Line]) {
     vectorized(
         #[inline(always)]
         || {
@@ -109,7 +109,7 @@ fn pack(block: Dense<'_>, lines: &mut [Line]) {
 }
 
 #[inline(always)]
-fn pack_rows(block: Dense<'_>, lines: &mut [Line]) {
+fn pack_rows(block: DenseMatrix<'_>, lines: &mut [Line]) {
     for first in (0..block.depth).step_by(ROWS_TOGETHER) {
         let rows = first..block.depth.min(first + ROWS_TOGETHER);
         for (column, lines) in (0..).step_by(LANES).zip(lines.chunks_mut(block.depth)) {
@@ -123,7 +123,7 @@ fn pack_rows(block: Dense<'_>, lines: &mut [Line]) {
 }
 
 #[inline(always)]
-fn pack_columns(block: Dense<'_>, lines: &mut [Line]) {
+fn pack_columns(block: DenseMatrix<'_>, lines: &mut [Line]) {
     static ZEROS: [f32; BLOCK_DEPTH] = [0.0; BLOCK_DEPTH];
     for (first, lines) in (0..).step_by(LANES).zip(lines.chunks_mut(block.depth)) {
         let columns: [&[f32]; LANES] = from_fn(|lane| {

@@ -9,24 +9,24 @@ use crate::train::codec::floats;
 /// Maximum number of rows. For more, the tensor library is faster.
 pub(crate) const ROWS_MAX: usize = 4;
 
-pub(crate) struct Dense {
-    layers: Vec<Layer>,
+pub(crate) struct DenseNetwork {
+    layers: Vec<DenseLayer>,
     activation: Activation,
 }
 
-struct Layer {
+struct DenseLayer {
     /// Shape `[inputs, outputs]`.
     weights: Vec<f32>,
     bias: Vec<f32>,
 }
 
-impl Layer {
-    fn read(weights: &SafeTensors<'_>, name: &str) -> Option<Layer> {
+impl DenseLayer {
+    fn read(weights: &SafeTensors<'_>, name: &str) -> Option<DenseLayer> {
         let read = |part: &str| {
             let tensor = weights.tensor(&format!("{name}.{part}")).ok()?;
             Some(floats(tensor.data()))
         };
-        Some(Layer {
+        Some(DenseLayer {
             weights: read("weight")?,
             bias: read("bias")?,
         })
@@ -46,9 +46,9 @@ impl Layer {
     }
 }
 
-impl Dense {
+impl DenseNetwork {
     /// Reads the weights of a model. `None` if it has other layers than dense ones.
-    pub fn read(model: &ModelSpec, weights: &[u8]) -> Option<Dense> {
+    pub fn read(model: &ModelSpec, weights: &[u8]) -> Option<DenseNetwork> {
         let activation = match model {
             ModelSpec::Linear => Activation::Relu,
             ModelSpec::Mlp {
@@ -59,10 +59,10 @@ impl Dense {
             _ => return None,
         };
         let weights = SafeTensors::deserialize(weights).ok()?;
-        let hidden = (0..).map_while(|i| Layer::read(&weights, &format!("layers.{i}.dense")));
-        let mut layers: Vec<Layer> = hidden.collect();
-        layers.push(Layer::read(&weights, "output")?);
-        Some(Dense { layers, activation })
+        let hidden = (0..).map_while(|i| DenseLayer::read(&weights, &format!("layers.{i}.dense")));
+        let mut layers: Vec<DenseLayer> = hidden.collect();
+        layers.push(DenseLayer::read(&weights, "output")?);
+        Some(DenseNetwork { layers, activation })
     }
 
     /// Number of values in an input row.

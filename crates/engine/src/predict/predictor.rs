@@ -12,7 +12,7 @@ use crate::builtin::build;
 use crate::error::TrainError;
 use crate::metrics::MetricName;
 use crate::metrics::tally::argmax;
-use crate::predict::dense::{Dense, ROWS_MAX};
+use crate::predict::dense::{DenseNetwork, ROWS_MAX};
 use crate::pretrained::{Frozen, head_of};
 use crate::train::trainer::{AnyTrainer, GradientTrainer, TrainerConfig};
 
@@ -254,14 +254,14 @@ fn apply_body(body: Option<&Frozen>, batch: &mut Batch) -> Result<(), TrainError
 
 /// Predicts a few rows without the tensor library. Any number of threads can use it at the same time.
 pub struct FastPredictor {
-    dense: Dense,
+    dense: DenseNetwork,
     output: OutputShape,
 }
 
 impl FastPredictor {
     fn new(model: &ModelSpec, weights: &[u8], output: &OutputShape) -> Option<FastPredictor> {
         Some(FastPredictor {
-            dense: Dense::read(model, weights)?,
+            dense: DenseNetwork::read(model, weights)?,
             output: output.clone(),
         })
     }

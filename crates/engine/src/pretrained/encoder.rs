@@ -14,7 +14,7 @@ use crate::kernels::{Mask, add, cast, dropout, gelu, layer_norm, linear, self_at
 type Names = &'static [(&'static str, &'static str)];
 
 /// A layer has two branches, attention and the feed-forward layers. The result of each is added to its input.
-struct Rules {
+struct LayerRules {
     /// Whether the input of a branch is normalised. Otherwise the sum is.
     is_pre_norm: bool,
     /// Whether the result of a branch is multiplied by learnt factors.
@@ -28,9 +28,9 @@ struct Rules {
 }
 
 #[rustfmt::skip]
-fn rules(family: Family) -> &'static Rules {
+fn rules(family: Family) -> &'static LayerRules {
     match family {
-        Family::Bert | Family::Roberta => &Rules {
+        Family::Bert | Family::Roberta => &LayerRules {
             is_pre_norm: false, scales: false, drops: [true, true], layers: "encoder.layer",
             names: &[
                 ("attention.output.", "attention.output.dense."), ("attention.", "attention.self."),
@@ -38,7 +38,7 @@ fn rules(family: Family) -> &'static Rules {
                 ("inner.", "intermediate.dense."), ("outer.", "output.dense."), ("outer_norm.", "output.LayerNorm."),
             ],
         },
-        Family::Distilbert => &Rules {
+        Family::Distilbert => &LayerRules {
             is_pre_norm: false, scales: false, drops: [false, true], layers: "transformer.layer",
             names: &[
                 ("attention.query.", "attention.q_lin."), ("attention.key.", "attention.k_lin."), ("attention.value.", "attention.v_lin."),
@@ -46,7 +46,7 @@ fn rules(family: Family) -> &'static Rules {
                 ("inner.", "ffn.lin1."), ("outer.", "ffn.lin2."), ("outer_norm.", "output_layer_norm."),
             ],
         },
-        Family::Vit => &Rules {
+        Family::Vit => &LayerRules {
             is_pre_norm: true, scales: false, drops: [true, true], layers: "encoder.layer",
             names: &[
                 ("attention.output.", "attention.output.dense."), ("attention.", "attention.attention."),
@@ -54,7 +54,7 @@ fn rules(family: Family) -> &'static Rules {
                 ("inner.", "intermediate.dense."), ("outer.", "output.dense."), ("outer_norm.", "layernorm_after."),
             ],
         },
-        Family::Dinov2 => &Rules {
+        Family::Dinov2 => &LayerRules {
             is_pre_norm: true, scales: true, drops: [false, false], layers: "encoder.layer",
             names: &[
                 ("attention.output.", "attention.output.dense."), ("attention.", "attention.attention."),
@@ -98,42 +98,42 @@ pub(super) fn published_name(family: Family, path: &str) -> String {
 
 /// The names of the fields are those of the stored weights, so they never change.
 #[derive(Module, Debug)]
-pub(super) struct Layer {
+pub(super) struct EncoderLayer {
     attention: MultiHeadAttention,
-    attention_norm: Norm,
+    attention_norm: EncoderNorm,
     attention_scale: Option<Param<Tensor<1>>>,
     /// The first feed-forward layer, usually called `fc1`.
     inner: Linear,
     /// The second one, `fc2`.
     outer: Linear,
-    outer_norm: Norm,
+    outer_norm: EncoderNorm,
     outer_scale: Option<Param<Tensor<1>>>,
     #[module(skip)]
     family: Family,
 }
 
 #[derive(Module, Debug)]
-pub(super) struct Norm {
+pub(super) struct EncoderNorm {
     weight: Param<Tensor<1>>,
     bias: Param<Tensor<1>>,
     epsilon: f64,
 }
 
-impl Layer {
-    pub fn all(sizes: &Encoder, device: &Device) -> Vec<Layer> {
+impl EncoderLayer {
+    pub fn all(sizes: &Encoder, device: &Device) -> Vec<EncoderLayer> {
         let width = sizes.width as usize;
         let inner = sizes.inner_width as usize;
         let attention = MultiHeadAttentionConfig::new(width, sizes.heads as usize);
         let attention = attention.with_dropout(sizes.attention_dropout);
         let scale =
             || (rules(sizes.family).scales).then(|| Initializer::Ones.init([width], device));
-        let layer = |_| Layer {
+        let layer = |_| EncoderLayer {
             attention: attention.init(device),
-            attention_norm: Norm::new(sizes, device),
+            attention_norm: EncoderNorm::new(sizes, device),
             attention_scale: scale(),
             inner: LinearConfig::new(width, inner).init(device),
             outer: LinearConfig::new(inner, width).init(device),
-            outer_norm: Norm::new(sizes, device),
+            outer_norm: EncoderNorm::new(sizes, device),
             outer_scale: scale(),
             family: sizes.family,
         };
@@ -179,7 +179,7 @@ impl Layer {
         &self,
         x: Tensor<3>,
         branch: impl FnOnce(Tensor<3>) -> Tensor<3>,
-        norm: &Norm,
+        norm: &EncoderNorm,
         scale: Option<&Param<Tensor<1>>>,
         dropping: Option<&Dropout>,
     ) -> Tensor<3> {
@@ -197,10 +197,10 @@ impl Layer {
     }
 }
 
-impl Norm {
-    pub fn new(sizes: &Encoder, device: &Device) -> Norm {
+impl EncoderNorm {
+    pub fn new(sizes: &Encoder, device: &Device) -> EncoderNorm {
         let shape = [sizes.width as usize];
-        Norm {
+        EncoderNorm {
             weight: Initializer::Ones.init(shape, device),
             bias: Initializer::Zeros.init(shape, device),
             epsilon: sizes.epsilon,

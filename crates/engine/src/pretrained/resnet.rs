@@ -26,22 +26,22 @@ const VALUES_AT_ONCE: usize = 8 * 3 * 224 * 224;
 
 #[derive(Module, Debug)]
 pub(super) struct Resnet {
-    stem: Conv,
+    stem: ConvWithNorm,
     pool: MaxPool2d,
-    stages: Vec<Vec<Block>>,
+    stages: Vec<Vec<ResidualBlock>>,
     has_timm_names: bool,
 }
 
 #[derive(Module, Debug)]
-struct Block {
-    convs: Vec<Conv>,
+struct ResidualBlock {
+    convs: Vec<ConvWithNorm>,
     /// For the input, if the block changes its shape.
-    downsample: Option<Conv>,
+    downsample: Option<ConvWithNorm>,
 }
 
 /// A convolution and its batch normalisation.
 #[derive(Module, Debug)]
-struct Conv {
+struct ConvWithNorm {
     /// Shape `[height, width, channels in, channels out]`.
     kernel: Param<Tensor<4>>,
     weight: Param<Tensor<1>>,
@@ -53,14 +53,14 @@ struct Conv {
 
 impl Resnet {
     pub fn new(sizes: &network::Resnet, has_timm_names: bool, device: &Device) -> Resnet {
-        let conv = |size, channels, stride| Conv::new(size, channels, stride, device);
+        let conv = |size, channels, stride| ConvWithNorm::new(size, channels, stride, device);
         let mut inputs = STEM_CHANNELS;
         let mut block = |stage: usize, is_first: bool| {
             let inner = sizes.channels[stage] as usize;
             let outputs = inner * sizes.expansion() as usize;
             let stride = if is_first && stage > 0 { 2 } else { 1 };
             let inputs = std::mem::replace(&mut inputs, outputs);
-            Block {
+            ResidualBlock {
                 convs: if sizes.bottleneck {
                     vec![
                         conv(1, [inputs, inner], 1),
@@ -94,10 +94,15 @@ impl Resnet {
     }
 }
 
-impl Conv {
-    fn new(size: usize, [inputs, outputs]: [usize; 2], stride: usize, device: &Device) -> Conv {
+impl ConvWithNorm {
+    fn new(
+        size: usize,
+        [inputs, outputs]: [usize; 2],
+        stride: usize,
+        device: &Device,
+    ) -> ConvWithNorm {
         let per_channel = || Initializer::Zeros.init([outputs], device);
-        Conv {
+        ConvWithNorm {
             kernel: Initializer::Zeros.init([size, size, inputs, outputs], device),
             weight: per_channel(),
             bias: per_channel(),
@@ -118,7 +123,7 @@ impl Conv {
     }
 }
 
-impl Block {
+impl ResidualBlock {
     fn forward(&self, input: Tensor<4>) -> Tensor<4> {
         let first = self.convs[0].forward(input.clone());
         let output = self.convs[1..]

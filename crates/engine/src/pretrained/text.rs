@@ -11,7 +11,7 @@ use burn::nn::{Dropout, DropoutConfig, Embedding, EmbeddingConfig};
 use burn::tensor::{Device, Int, Tensor, TensorData};
 
 use super::Body;
-use super::encoder::{Layer, Norm, published_name};
+use super::encoder::{EncoderLayer, EncoderNorm, published_name};
 use crate::device::is_cpu;
 use crate::error::TrainError;
 use crate::kernels::dropout;
@@ -28,9 +28,9 @@ pub(super) struct TextEncoder {
     words: Embedding,
     positions: Embedding,
     types: Option<Embedding>,
-    embeddings_norm: Norm,
+    embeddings_norm: EncoderNorm,
     dropout: Dropout,
-    layers: Vec<Layer>,
+    layers: Vec<EncoderLayer>,
     #[module(skip)]
     family: Family,
     #[module(skip)]
@@ -46,9 +46,9 @@ impl TextEncoder {
             words: embedding(text.vocabulary),
             positions: embedding(text.positions),
             types: (text.token_types > 0).then(|| embedding(text.token_types)),
-            embeddings_norm: Norm::new(sizes, device),
+            embeddings_norm: EncoderNorm::new(sizes, device),
             dropout: DropoutConfig::new(sizes.dropout).init(),
-            layers: Layer::all(sizes, device),
+            layers: EncoderLayer::all(sizes, device),
             family: sizes.family,
             settings: text.clone(),
         }

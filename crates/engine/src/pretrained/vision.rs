@@ -9,7 +9,7 @@ use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
 use burn::tensor::{Device, FloatDType, Tensor, TensorData};
 
 use super::Body;
-use super::encoder::{Layer, Norm, published_name};
+use super::encoder::{EncoderLayer, EncoderNorm, published_name};
 use super::resnet::{Images, features_of_images};
 use crate::error::TrainError;
 use crate::kernels::{dropout, linear};
@@ -23,8 +23,8 @@ pub(super) struct ImageEncoder {
     /// Those of the class token, then those of the patches.
     positions: Param<Tensor<3>>,
     dropout: Dropout,
-    layers: Vec<Layer>,
-    norm: Norm,
+    layers: Vec<EncoderLayer>,
+    norm: EncoderNorm,
     patch: usize,
     grid: usize,
     #[module(skip)]
@@ -39,8 +39,8 @@ impl ImageEncoder {
             class_token: Initializer::Zeros.init([1, 1, width], device),
             positions: Initializer::Zeros.init([1, 1 + grid * grid, width], device),
             dropout: DropoutConfig::new(sizes.dropout).init(),
-            layers: Layer::all(sizes, device),
-            norm: Norm::new(sizes, device),
+            layers: EncoderLayer::all(sizes, device),
+            norm: EncoderNorm::new(sizes, device),
             patch,
             grid,
             family: sizes.family,

@@ -132,7 +132,7 @@ pub(crate) fn find_weights<'a>(
     bytes: &'a [u8],
     layout: &Layout,
 ) -> Result<Vec<&'a [u8]>, SavedError> {
-    let mut file = Reader::open(WEIGHTS, bytes)?;
+    let mut file = TensorFileReader::open(WEIGHTS, bytes)?;
     let entries = layout.parameters.iter().chain(&layout.buffers);
     let tensors = entries.map(|entry| file.take(&entry.path, Dtype::F32, &entry.shape));
     let tensors = tensors.collect::<Result<_, _>>()?;
@@ -281,7 +281,7 @@ pub(crate) fn write_velocity(velocity: SharedValues, sink: &mut dyn Sink) -> io:
 /// # Errors
 /// [`SavedError`] with the problem.
 pub(crate) fn decode_velocity(bytes: &[u8], parameters: usize) -> Result<Vec<f32>, SavedError> {
-    let mut file = Reader::open(OPTIMIZER, bytes)?;
+    let mut file = TensorFileReader::open(OPTIMIZER, bytes)?;
     let values = file.take(OUTER_VELOCITY, Dtype::F32, &[parameters])?;
     let velocity = floats(values);
     file.finish()?;
@@ -300,19 +300,19 @@ fn state_tensor(entry: &Entry, state: &str) -> String {
 }
 
 /// A file whose tensors are taken out one by one, so that unexpected ones are noticed at the end.
-pub(crate) struct Reader<'a> {
+pub(crate) struct TensorFileReader<'a> {
     part: &'static str,
     tensors: BTreeMap<String, TensorView<'a>>,
 }
 
-impl<'a> Reader<'a> {
-    pub fn open(part: &'static str, bytes: &'a [u8]) -> Result<Reader<'a>, SavedError> {
+impl<'a> TensorFileReader<'a> {
+    pub fn open(part: &'static str, bytes: &'a [u8]) -> Result<TensorFileReader<'a>, SavedError> {
         let file = SafeTensors::deserialize(bytes).map_err(|error| SavedError::Format {
             part,
             problem: error.to_string(),
         })?;
         let tensors = file.tensors().into_iter().collect();
-        Ok(Reader { part, tensors })
+        Ok(TensorFileReader { part, tensors })
     }
 
     /// The length of the first side of a tensor; 0 if there is none.

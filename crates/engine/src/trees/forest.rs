@@ -7,7 +7,7 @@ use safetensors::tensor::TensorView;
 
 use super::tree::{Code, Node, Tree};
 use crate::error::SavedError;
-use crate::train::codec::{Reader, WEIGHTS, floats};
+use crate::train::codec::{TensorFileReader, WEIGHTS, floats};
 
 /// Rows that go through one tree before the next tree is read.
 const CHUNK_ROWS: usize = 64;
@@ -137,7 +137,7 @@ impl Forest {
     /// # Errors
     /// The file is damaged, or belongs to a model with other inputs or outputs.
     pub fn decode(bytes: &[u8], inputs: usize, outputs: usize) -> Result<Forest, SavedError> {
-        let mut file = Reader::open(WEIGHTS, bytes)?;
+        let mut file = TensorFileReader::open(WEIGHTS, bytes)?;
         let [code_count, value_count, tree_count, node_count] = [
             "codes.length",
             "codes.values",

@@ -26,7 +26,7 @@ const CODE_SMOOTHING_ROWS: f64 = 10.0;
 const PARALLEL_VALUES_MIN: usize = 1 << 17;
 
 /// Collects the rows by column.
-pub(super) struct Reader {
+pub(super) struct ColumnCollector {
     inputs: usize,
     /// The inputs that are features as they are, with their values.
     numbers: Vec<(usize, Vec<f32>)>,
@@ -34,15 +34,15 @@ pub(super) struct Reader {
     categories: Vec<(Range<usize>, Vec<Option<u16>>)>,
 }
 
-impl Reader {
-    pub fn new(encodings: &[Encoding], inputs: usize, loss: &LossFunction) -> Reader {
+impl ColumnCollector {
+    pub fn new(encodings: &[Encoding], inputs: usize, loss: &LossFunction) -> ColumnCollector {
         let ranges = feature_ranges(encodings).unwrap_or_default().into_iter();
         let gets_codes = |range: &Range<usize>| {
             range.len() > ONE_HOT_MAX.max(loss.outputs()) && range.end <= inputs
         };
         let coded: Vec<Range<usize>> = ranges.filter(gets_codes).collect();
         let is_plain = |input: &usize| !coded.iter().any(|range| range.contains(input));
-        Reader {
+        ColumnCollector {
             inputs,
             numbers: (0..inputs)
                 .filter(is_plain)
@@ -71,8 +71,8 @@ impl Reader {
         count: usize,
         outputs: &Range<usize>,
         target: impl Fn(usize, usize) -> f64,
-    ) -> Result<(Rows, Vec<Code>), TrainError> {
-        let mut rows = Rows {
+    ) -> Result<(ForustRows, Vec<Code>), TrainError> {
+        let mut rows = ForustRows {
             count,
             features: Vec::new(),
             columns: vec![0; self.inputs],
@@ -124,7 +124,7 @@ fn mean_targets(
     sums.iter().map(|(sum, rows)| (sum / rows) as f32).collect()
 }
 
-pub(super) struct Rows {
+pub(super) struct ForustRows {
     count: usize,
     /// The forest's feature for each column of `bins`, and the column of each feature that has one.
     features: Vec<usize>,
@@ -137,7 +137,7 @@ pub(super) struct Rows {
     tiles: Option<TiledBins>,
 }
 
-impl Rows {
+impl ForustRows {
     /// Number of features that trees can split.
     pub fn features(&self) -> usize {
         self.features.len()

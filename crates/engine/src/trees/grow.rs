@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use bonfire_spec::spec::TreesSpec;
 
 use super::bins::Bins;
-use super::histogram::{Layout, join};
-use super::split::{Rules, Search, Split, Sums, Test};
+use super::histogram::{HistogramLayout, join};
+use super::split::{Search, Split, SplitRules, Sums, Test};
 use super::table::{LANES, Table};
 use super::tree::{Node, Tree};
 
@@ -24,8 +24,8 @@ pub(super) struct Sample<'a> {
 struct Grower<'a> {
     table: &'a Table,
     settings: &'a TreesSpec,
-    rules: Rules,
-    layout: Layout<'a>,
+    rules: SplitRules,
+    layout: HistogramLayout<'a>,
     derivatives: Vec<Sums>,
 }
 
@@ -64,12 +64,12 @@ pub(super) fn grow(
     let grower = Grower {
         table,
         settings,
-        rules: Rules {
+        rules: SplitRules {
             l2: settings.l2,
             leaf_weight_min: settings.min_leaf_weight,
             noise,
         },
-        layout: Layout::new(table, &columns),
+        layout: HistogramLayout::new(table, &columns),
         derivatives,
     };
     let [mut rows, mut other_rows] = [sample.rows, sample.other_rows]
@@ -86,7 +86,7 @@ pub(super) fn grow(
     grower.finish(grower.grow(root, histogram), output)
 }
 
-/// Rounds the derivatives to multiples of 2^-50 of the sum of their sizes. Also returns [`Rules::noise`].
+/// Rounds the derivatives to multiples of 2^-50 of the sum of their sizes. Also returns [`SplitRules::noise`].
 fn exact(gradients: &[f32], hessians: &[f32]) -> (Vec<Sums>, f64) {
     let rows = || {
         gradients

@@ -17,14 +17,14 @@ const BLOCK_ROWS: usize = 256;
 const PADDING: usize = 256;
 
 /// The columns that a tree uses, and where their bins are in a histogram.
-pub(super) struct Layout<'a> {
+pub(super) struct HistogramLayout<'a> {
     /// The index of each column in the table, and its bins.
     pub columns: Vec<(usize, std::ops::Range<usize>)>,
-    tiles: Vec<Tile<'a>>,
+    tiles: Vec<BinTile<'a>>,
     has_threads: bool,
 }
 
-struct Tile<'a> {
+struct BinTile<'a> {
     rows: &'a [[u8; LANES]],
     /// The lanes that are used, each with its first bin among those of the tile.
     lanes: Vec<(usize, usize)>,
@@ -32,17 +32,17 @@ struct Tile<'a> {
     bins: std::ops::Range<usize>,
 }
 
-impl<'a> Layout<'a> {
+impl<'a> HistogramLayout<'a> {
     /// - `columns`: in ascending order.
-    pub fn new(table: &'a Table, columns: &[usize]) -> Layout<'a> {
-        let mut layout = Layout {
+    pub fn new(table: &'a Table, columns: &[usize]) -> HistogramLayout<'a> {
+        let mut layout = HistogramLayout {
             columns: Vec::new(),
             tiles: Vec::new(),
             has_threads: rayon::current_num_threads() > 1,
         };
         let mut start = 0;
         for columns in columns.chunk_by(|a, b| a / LANES == b / LANES) {
-            let mut tile = Tile {
+            let mut tile = BinTile {
                 rows: &table.tiles[columns[0] / LANES],
                 lanes: Vec::new(),
                 bins: start..start,
@@ -81,7 +81,7 @@ impl<'a> Layout<'a> {
         let bins = self.columns.last().map_or(0, |(_, bins)| bins.end);
         let mut histogram = vec![Sums::default(); bins + PADDING];
         if self.is_parallel(rows.len()) {
-            let of_tile = |tile: &Tile<'_>| {
+            let of_tile = |tile: &BinTile<'_>| {
                 let mut bins = vec![Sums::default(); tile.bins.len() + PADDING];
                 tile.fill(rows, &derivatives, &mut bins);
                 bins
@@ -99,7 +99,7 @@ impl<'a> Layout<'a> {
     }
 }
 
-impl Tile<'_> {
+impl BinTile<'_> {
     fn fill(&self, rows: &[u32], derivatives: &[Sums], bins: &mut [Sums]) {
         // With a constant number of lanes, the inner loop is unrolled.
         match self.lanes.len() {

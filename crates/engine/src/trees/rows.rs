@@ -33,7 +33,7 @@ pub(super) struct AllRows {
 
 enum Binned {
     Own(Table),
-    Forust(Box<forust::Rows>),
+    Forust(Box<forust::ForustRows>),
 }
 
 /// The training rows of one model.
@@ -57,8 +57,8 @@ impl AllRows {
     ) -> Result<AllRows, TrainError> {
         let learned = loss::learned_outputs(loss);
         let mut inputs = empty_inputs(encodings, width);
-        let mut for_forust =
-            (method == TreeMethod::Forust).then(|| forust::Reader::new(encodings, width, loss));
+        let mut for_forust = (method == TreeMethod::Forust)
+            .then(|| forust::ColumnCollector::new(encodings, width, loss));
         let Batch {
             target,
             rows: count,

@@ -12,7 +12,7 @@ use super::table::Column;
 const SMOOTHING_ROWS: f64 = 10.0;
 /// A split by a set of categories leaves about this many rows on each side.
 const SET_ROWS_MIN: f64 = 60.0;
-/// What the best division of categories gains by chance for each of them, in units of [`Rules::noise`]: 2 / pi.
+/// What the best division of categories gains by chance for each of them, in units of [`SplitRules::noise`]: 2 / pi.
 const CHANCE_GAIN: f64 = std::f64::consts::FRAC_2_PI;
 /// That is subtracted for the categories beyond this number. The best threshold of a number gains by chance too.
 const FREE_CATEGORIES: usize = 32;
@@ -46,7 +46,7 @@ impl Sub for Sums {
 }
 
 /// What applies to all nodes of a tree.
-pub(super) struct Rules {
+pub(super) struct SplitRules {
     pub l2: f64,
     /// Above 0.
     pub leaf_weight_min: f64,
@@ -74,7 +74,7 @@ pub(super) enum Test {
 
 /// The search in one node.
 pub(super) struct Search<'a> {
-    rules: &'a Rules,
+    rules: &'a SplitRules,
     all: Sums,
     rows: usize,
     /// What a split must exceed: the sum of `gradient^2 / (hessian + l2)` over the leaves.
@@ -83,7 +83,7 @@ pub(super) struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    pub fn new(rules: &'a Rules, all: Sums, rows: usize) -> Search<'a> {
+    pub fn new(rules: &'a SplitRules, all: Sums, rows: usize) -> Search<'a> {
         // Rounding must not look like a gain.
         let score = all.gradient * all.gradient / (all.hessian + rules.l2) * (1.0 + 1e-9);
         Search {

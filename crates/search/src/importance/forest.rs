@@ -62,7 +62,7 @@ pub(super) struct Forest {
 }
 
 /// The trials from which a tree is grown.
-struct Sample<'a> {
+struct TreeSample<'a> {
     dimensions: &'a [Dimension],
     /// For each trial, a value per parameter.
     points: Vec<Vec<f64>>,
@@ -97,7 +97,7 @@ impl Forest {
         };
         for tree in 0..TREES {
             let rng = &mut rng(b"bonfire:anova:01", tree, 0);
-            let sample = Sample::draw(dimensions, rows, losses, representative, rng);
+            let sample = TreeSample::draw(dimensions, rows, losses, representative, rng);
             let all = (0..losses.len()).collect();
             forest.grow_node(&sample, all, vec![None; dimensions.len()], 0);
         }
@@ -106,7 +106,7 @@ impl Forest {
 
     fn grow_node(
         &mut self,
-        sample: &Sample<'_>,
+        sample: &TreeSample<'_>,
         members: Vec<usize>,
         spans: Vec<Option<Span>>,
         depth: u32,
@@ -134,7 +134,7 @@ impl Forest {
     }
 }
 
-impl<'a> Sample<'a> {
+impl<'a> TreeSample<'a> {
     /// Draws as many trials as there are, with repetition (a bootstrap sample).
     fn draw(
         dimensions: &'a [Dimension],
@@ -142,8 +142,8 @@ impl<'a> Sample<'a> {
         losses: &[f64],
         representative: &[usize],
         rng: &mut ChaCha8Rng,
-    ) -> Sample<'a> {
-        let mut sample = Sample {
+    ) -> TreeSample<'a> {
+        let mut sample = TreeSample {
             dimensions,
             points: Vec::with_capacity(rows.len()),
             losses: Vec::with_capacity(rows.len()),

@@ -1,6 +1,6 @@
 //! Checks that the names and types of an expression fit a space.
 
-use super::parse::{Kind, Node, Order};
+use super::parse::{ExpressionNode, Kind, Order};
 use super::{RequireError, RequireProblem};
 use crate::{Parameter, Range, Space, Value};
 
@@ -15,7 +15,7 @@ enum Type {
     Mixed,
 }
 
-pub(super) fn check(root: &Node, space: &Space) -> Result<(), Vec<RequireError>> {
+pub(super) fn check(root: &ExpressionNode, space: &Space) -> Result<(), Vec<RequireError>> {
     let mut checker = Checker {
         space,
         errors: Vec::new(),
@@ -42,13 +42,13 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
-    fn fail(&mut self, node: &Node, problem: RequireProblem) {
+    fn fail(&mut self, node: &ExpressionNode, problem: RequireProblem) {
         let at = node.at;
         self.errors.push(RequireError { at, problem });
     }
 
     /// Returns `None` after recording an error.
-    fn type_of(&mut self, node: &Node) -> Option<Type> {
+    fn type_of(&mut self, node: &ExpressionNode) -> Option<Type> {
         match &node.kind {
             Kind::Value(value) => Some(value_type(value)),
             Kind::Metric(_) => Some(Type::Number),
@@ -82,7 +82,7 @@ impl Checker<'_> {
         self.space.parameters().iter().find(|p| p.name == name)
     }
 
-    fn parameter_type(&mut self, node: &Node, name: &str) -> Option<Type> {
+    fn parameter_type(&mut self, node: &ExpressionNode, name: &str) -> Option<Type> {
         if let Some(parameter) = self.parameter(name) {
             return Some(range_type(&parameter.range));
         }
@@ -98,7 +98,7 @@ impl Checker<'_> {
         None
     }
 
-    fn expect_number(&mut self, node: &Node) {
+    fn expect_number(&mut self, node: &ExpressionNode) {
         match self.type_of(node) {
             None | Some(Type::Number) => {}
             Some(found) => {
@@ -108,7 +108,7 @@ impl Checker<'_> {
         }
     }
 
-    fn expect_condition(&mut self, node: &Node) {
+    fn expect_condition(&mut self, node: &ExpressionNode) {
         match self.type_of(node) {
             None | Some(Type::Bool) => {}
             Some(found) => {
@@ -118,7 +118,7 @@ impl Checker<'_> {
         }
     }
 
-    fn compare(&mut self, order: Order, left: &Node, right: &Node) {
+    fn compare(&mut self, order: Order, left: &ExpressionNode, right: &ExpressionNode) {
         let (Some(a), Some(b)) = (self.type_of(left), self.type_of(right)) else {
             return;
         };
@@ -143,7 +143,7 @@ impl Checker<'_> {
     }
 
     /// Comparing a parameter with a text that it can never have is probably a typing mistake.
-    fn check_text_is_possible(&mut self, parameter: &Node, value: &Node) {
+    fn check_text_is_possible(&mut self, parameter: &ExpressionNode, value: &ExpressionNode) {
         if let (Kind::Parameter(name), Kind::Value(Value::Text(text))) =
             (&parameter.kind, &value.kind)
             && let Some(found) = self.parameter(name)
@@ -183,7 +183,7 @@ fn range_type(range: &Range) -> Type {
     }
 }
 
-fn describe(node: &Node, found: Type) -> String {
+fn describe(node: &ExpressionNode, found: Type) -> String {
     match (&node.kind, found) {
         (Kind::Parameter(name), Type::Text) => format!("{name} (a text)"),
         (Kind::Parameter(name), Type::Bool) => format!("{name} (true or false)"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::parse::{Arithmetic, Kind, Node, Order};
+use super::parse::{Arithmetic, ExpressionNode, Kind, Order};
 use crate::{Assignment, Value};
 
 /// 0 if the expression is true. Otherwise how far it is from being true: for a comparison of numbers the difference of its sides, for `and`
@@ -10,25 +10,25 @@ use crate::{Assignment, Value};
 ///
 /// A comparison with NaN is never true, not even if it is negated. Its violation is infinite.
 pub(super) fn violation(
-    root: &Node,
+    root: &ExpressionNode,
     parameters: &Assignment,
     metrics: &BTreeMap<String, f64>,
 ) -> Option<f64> {
-    let trial = Trial {
+    let trial = TrialValues {
         parameters,
         metrics,
     };
     trial.violation(root, true)
 }
 
-struct Trial<'a> {
+struct TrialValues<'a> {
     parameters: &'a Assignment,
     metrics: &'a BTreeMap<String, f64>,
 }
 
-impl Trial<'_> {
+impl TrialValues<'_> {
     /// - `wanted`: the value that the expression should have.
-    fn violation(&self, node: &Node, wanted: bool) -> Option<f64> {
+    fn violation(&self, node: &ExpressionNode, wanted: bool) -> Option<f64> {
         match &node.kind {
             Kind::Not(inner) => self.violation(inner, !wanted),
             Kind::And(left, right) | Kind::Or(left, right) => {
@@ -57,7 +57,7 @@ impl Trial<'_> {
     }
 
     /// Returns `None` if a name has no value.
-    fn value(&self, node: &Node) -> Option<Value> {
+    fn value(&self, node: &ExpressionNode) -> Option<Value> {
         match &node.kind {
             Kind::Value(value) => Some(value.clone()),
             Kind::Parameter(name) => self.parameters.get(name).cloned(),
@@ -80,7 +80,7 @@ impl Trial<'_> {
         }
     }
 
-    fn number(&self, node: &Node) -> Option<f64> {
+    fn number(&self, node: &ExpressionNode) -> Option<f64> {
         Some(self.value(node)?.as_f64().unwrap_or(f64::NAN))
     }
 }

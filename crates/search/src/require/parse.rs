@@ -9,7 +9,11 @@ use crate::Value;
 const DEPTH_MAX: usize = 32;
 
 /// A binary operator, its precedence, and the node that it makes.
-type Operator = (&'static str, u8, fn(Box<Node>, Box<Node>) -> Kind);
+type Operator = (
+    &'static str,
+    u8,
+    fn(Box<ExpressionNode>, Box<ExpressionNode>) -> Kind,
+);
 
 static OPERATORS: [Operator; 13] = [
     ("or", 0, Kind::Or),
@@ -45,7 +49,7 @@ const COMPARISON_PRECEDENCE: u8 = 3;
 /// A part of an expression, and the position at which errors in it are reported, in characters from 1: that of its operator, or for `and`
 /// and `or` the start of the left side.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Node {
+pub(super) struct ExpressionNode {
     pub(super) at: usize,
     pub(super) kind: Kind,
 }
@@ -55,12 +59,12 @@ pub(super) enum Kind {
     Value(Value),
     Parameter(String),
     Metric(String),
-    Negative(Box<Node>),
-    Arithmetic(Arithmetic, Box<Node>, Box<Node>),
-    Compare(Order, Box<Node>, Box<Node>),
-    Not(Box<Node>),
-    And(Box<Node>, Box<Node>),
-    Or(Box<Node>, Box<Node>),
+    Negative(Box<ExpressionNode>),
+    Arithmetic(Arithmetic, Box<ExpressionNode>, Box<ExpressionNode>),
+    Compare(Order, Box<ExpressionNode>, Box<ExpressionNode>),
+    Not(Box<ExpressionNode>),
+    And(Box<ExpressionNode>, Box<ExpressionNode>),
+    Or(Box<ExpressionNode>, Box<ExpressionNode>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,8 +86,8 @@ pub(super) enum Order {
     GreaterEqual,
 }
 
-impl Node {
-    pub(super) fn visit<'a>(&'a self, visitor: &mut impl FnMut(&'a Node)) {
+impl ExpressionNode {
+    pub(super) fn visit<'a>(&'a self, visitor: &mut impl FnMut(&'a ExpressionNode)) {
         visitor(self);
         match &self.kind {
             Kind::Value(_) | Kind::Parameter(_) | Kind::Metric(_) => {}
@@ -100,7 +104,7 @@ impl Node {
 }
 
 /// Parses an expression.
-pub(super) fn parse(text: &str) -> Result<Node, RequireError> {
+pub(super) fn parse(text: &str) -> Result<ExpressionNode, RequireError> {
     let mut parser = Parser {
         tokens: token::tokenize(text)?,
         next: 0,
@@ -168,8 +172,8 @@ impl Parser {
     /// Calls `read` one level deeper. All nesting goes through here, so that its depth is limited.
     fn nested(
         &mut self,
-        read: impl FnOnce(&mut Parser) -> Result<Node, RequireError>,
-    ) -> Result<Node, RequireError> {
+        read: impl FnOnce(&mut Parser) -> Result<ExpressionNode, RequireError>,
+    ) -> Result<ExpressionNode, RequireError> {
         if self.depth == DEPTH_MAX {
             return Err(self.fail(RequireProblem::TooDeep { max: DEPTH_MAX }));
         }
@@ -180,12 +184,12 @@ impl Parser {
     }
 
     /// Reads an expression whose operators have at least this precedence (precedence climbing).
-    fn expression(&mut self, min_precedence: u8) -> Result<Node, RequireError> {
+    fn expression(&mut self, min_precedence: u8) -> Result<ExpressionNode, RequireError> {
         let start = self.at();
         let mut left = if min_precedence <= NOT_PRECEDENCE && self.accept("not") {
             let inner = self.nested(|parser| parser.expression(NOT_PRECEDENCE))?;
             let kind = Kind::Not(Box::new(inner));
-            Node { at: start, kind }
+            ExpressionNode { at: start, kind }
         } else {
             self.negation()?
         };
@@ -204,22 +208,22 @@ impl Parser {
                 return Err(self.fail(RequireProblem::ChainedComparison));
             }
             let kind = kind(Box::new(left), Box::new(right));
-            left = Node { at, kind };
+            left = ExpressionNode { at, kind };
         }
         Ok(left)
     }
 
-    fn negation(&mut self) -> Result<Node, RequireError> {
+    fn negation(&mut self) -> Result<ExpressionNode, RequireError> {
         let at = self.at();
         if !self.accept("-") {
             return self.primary();
         }
         let inner = Box::new(self.nested(Parser::negation)?);
         let kind = Kind::Negative(inner);
-        Ok(Node { at, kind })
+        Ok(ExpressionNode { at, kind })
     }
 
-    fn primary(&mut self) -> Result<Node, RequireError> {
+    fn primary(&mut self) -> Result<ExpressionNode, RequireError> {
         let at = self.at();
         if self.accept("(") {
             let inner = self.nested(|parser| parser.expression(0))?;
@@ -246,6 +250,6 @@ impl Parser {
             TokenKind::Symbol(_) | TokenKind::End => return Err(self.expected("a name or a value")),
         };
         self.next += 1;
-        Ok(Node { at, kind })
+        Ok(ExpressionNode { at, kind })
     }
 }

@@ -16,7 +16,7 @@ const GP_DIMENSIONS_MAX: usize = 40;
 
 /// The state of the search, as far as the choice depends on it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Progress {
+pub(super) struct SearchProgress {
     pub(super) dimensions: usize,
     /// Trials with a value.
     pub(super) valued: usize,
@@ -45,7 +45,7 @@ pub(super) enum Comparison {
 /// With rungs, only few trials can be compared at first. Then TPE is used, because it also learns from trials that have not reached the
 /// rung. Once enough trials have reached the last rung, it alternates with the Gaussian process. With forecasts all trials can be
 /// compared, so the Gaussian process is used from the start.
-pub(super) fn choose(number: u32, progress: Progress) -> Method {
+pub(super) fn choose(number: u32, progress: SearchProgress) -> Method {
     if progress.valued < STARTUP {
         return Method::Sobol;
     }
@@ -88,7 +88,7 @@ mod tests {
 
     #[track_caller]
     fn check(number: u32, dimensions: usize, valued: usize, running: usize, expected: Method) {
-        let progress = |is_continuous| Progress {
+        let progress = |is_continuous| SearchProgress {
             dimensions,
             valued,
             running,
@@ -150,7 +150,7 @@ mod tests {
             (5_000, 5_000, Forecasts(401), Tpe),
         ] {
             for is_continuous in [false, true] {
-                let progress = Progress {
+                let progress = SearchProgress {
                     dimensions: 5,
                     valued,
                     running: 3,

@@ -157,7 +157,7 @@ impl<'a> Batch<'a> {
                 auto::choose_front(sampler.axes.len(), valued, running)
             }
             SamplerKind::Auto => {
-                let progress = auto::Progress {
+                let progress = auto::SearchProgress {
                     dimensions: sampler.axes.len(),
                     valued,
                     running,

@@ -15,18 +15,18 @@ use crate::Goal;
 /// The lowest rung first. Empty if the scheduler has no rungs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Rungs {
-    rungs: Vec<Rung>,
+    rungs: Vec<RungRanking>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Rung {
+struct RungRanking {
     /// The units of training after which trials reach it.
     target: u64,
     /// The rank of each trial's best value up to this rung, and the number of the trial.
     ranked: BTreeSet<(u64, u32)>,
 }
 
-impl Rung {
+impl RungRanking {
     /// Whether there are enough trials to fit a model with this number of dimensions.
     fn has_enough(&self, dimensions: usize) -> bool {
         self.ranked.len() >= dimensions + 3
@@ -36,7 +36,7 @@ impl Rung {
 impl Rungs {
     /// `targets` must be ascending.
     pub(super) fn new(targets: &[u64]) -> Rungs {
-        let rung = |target: &u64| Rung {
+        let rung = |target: &u64| RungRanking {
             target: *target,
             ranked: BTreeSet::new(),
         };
@@ -66,7 +66,7 @@ impl Rungs {
     /// The rung on which trials are compared: the highest one with enough trials for this number of dimensions, or the lowest. `None` if
     /// there are no rungs.
     pub(super) fn rung_of_comparison(&self, dimensions: usize) -> Option<usize> {
-        let has_enough_trials = |rung: &Rung| rung.has_enough(dimensions);
+        let has_enough_trials = |rung: &RungRanking| rung.has_enough(dimensions);
         let highest = self.rungs.iter().rposition(has_enough_trials);
         (!self.rungs.is_empty()).then_some(highest.unwrap_or(0))
     }

@@ -24,12 +24,12 @@ pub(super) struct Pbt {
     quantile: f64,
     /// The units that a trial trains if it is not stopped.
     budget: u64,
-    members: BTreeMap<u32, Member>,
+    members: BTreeMap<u32, PopulationMember>,
 }
 
 /// A current member of the population.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Member {
+struct PopulationMember {
     /// The units at which its current interval ends.
     target: u64,
     /// Its last value.
@@ -88,7 +88,7 @@ impl Pbt {
         }
         match event {
             Event::Created { number, .. } => {
-                let first = Member::new(self.interval_end(0), None);
+                let first = PopulationMember::new(self.interval_end(0), None);
                 self.members.entry(*number).or_insert(first);
                 Verdict::Continue
             }
@@ -134,7 +134,8 @@ impl Pbt {
     /// A trial has finished its interval and saved a checkpoint, and waits from now on.
     pub(super) fn checkpoint_saved(&mut self, number: u32) {
         let budget = self.budget;
-        let is_training = |m: &&mut Member| m.phase == Phase::Training && m.target < budget;
+        let is_training =
+            |m: &&mut PopulationMember| m.phase == Phase::Training && m.target < budget;
         if let Some(member) = self.members.get_mut(&number).filter(is_training) {
             member.finish_interval();
             member.phase = Phase::Waiting;
@@ -212,7 +213,7 @@ impl Pbt {
         };
         let inherited = Score { at, rank };
         self.members
-            .insert(next, Member::new(target, Some(inherited)));
+            .insert(next, PopulationMember::new(target, Some(inherited)));
         Some(target)
     }
 
@@ -263,9 +264,9 @@ impl Pbt {
     }
 }
 
-impl Member {
-    fn new(target: u64, inherited: Option<Score>) -> Member {
-        Member {
+impl PopulationMember {
+    fn new(target: u64, inherited: Option<Score>) -> PopulationMember {
+        PopulationMember {
             target,
             last: None,
             finished: None,

@@ -15,13 +15,13 @@ use crate::{Event, Goal};
 pub(super) struct Stopping {
     goal: Goal,
     eta: u32,
-    rungs: Vec<Rung>,
+    rungs: Vec<StoppingRung>,
     live: BTreeMap<u32, Track>,
     ended: BTreeSet<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Rung {
+struct StoppingRung {
     /// Units of training.
     at: u64,
     /// The ranks of the trials' best values up to this rung, best first.
@@ -44,7 +44,7 @@ impl Stopping {
     pub(super) fn new(goal: Goal, min: u64, max: u64, eta: u32) -> Stopping {
         let units = std::iter::successors(Some(min), |at| at.checked_mul(eta.into()));
         let rungs = units.take_while(|at| *at < max);
-        let rungs = rungs.map(|at| Rung {
+        let rungs = rungs.map(|at| StoppingRung {
             at,
             ranks: Vec::new(),
         });

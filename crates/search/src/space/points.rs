@@ -24,7 +24,7 @@ pub(super) struct Points {
 
 #[derive(Clone, Debug, PartialEq)]
 struct Component {
-    nodes: Vec<Node>,
+    nodes: Vec<ParameterNode>,
     /// For each parameter, the number of ways to choose its value and all later ones, at most `u128::MAX`.
     completions: Vec<BTreeMap<RuledOut, u128>>,
     size: u128,
@@ -32,7 +32,7 @@ struct Component {
 
 /// A parameter in the graph of a component.
 #[derive(Clone, Debug, PartialEq)]
-struct Node {
+struct ParameterNode {
     /// Its index in the parameters of the space.
     parameter: usize,
     cardinality: u128,
@@ -248,7 +248,7 @@ fn find_components(parameters: &[Parameter]) -> Vec<Vec<usize>> {
 }
 
 /// Continuous parameters have no values here, so points in which they are active are not counted.
-fn find_nodes(parameters: &[Parameter], members: &[usize]) -> Vec<Node> {
+fn find_nodes(parameters: &[Parameter], members: &[usize]) -> Vec<ParameterNode> {
     let indices = |parent: &Parameter, values: &[Value]| -> BTreeSet<u128> {
         values
             .iter()
@@ -271,7 +271,7 @@ fn find_nodes(parameters: &[Parameter], members: &[usize]) -> Vec<Node> {
             .iter()
             .flat_map(|(_, active_values)| active_values.iter().copied())
             .collect();
-        nodes.push(Node {
+        nodes.push(ParameterNode {
             parameter: member,
             cardinality,
             children,

@@ -83,14 +83,14 @@ pub enum PredictError {
 }
 
 /// Rows in the form that the model needs.
-enum Input {
+enum ModelInput {
     Encoded(Batch),
     Raw(Rows),
 }
 
 struct QueuedRequest {
     rows: usize,
-    input: Input,
+    input: ModelInput,
     reply: oneshot::Sender<Result<Vec<f64>, String>>,
 }
 
@@ -203,10 +203,10 @@ impl ServedModel {
                         )));
                     }
                 }
-                Input::Raw(rows)
+                ModelInput::Raw(rows)
             }
             Some(encoder) => {
-                Input::Encoded(if model.columns.encodings.iter().any(Encoding::is_slow) {
+                ModelInput::Encoded(if model.columns.encodings.iter().any(Encoding::is_slow) {
                     encode_slowly(Arc::clone(encoder), rows).await?
                 } else {
                     encoder
@@ -222,9 +222,9 @@ impl ServedModel {
         Ok((predictions, notes))
     }
 
-    async fn compute(&self, rows: usize, input: Input) -> Result<Vec<f64>, PredictError> {
+    async fn compute(&self, rows: usize, input: ModelInput) -> Result<Vec<f64>, PredictError> {
         // For a few rows, this is faster than switching to the other thread.
-        if let (Some(quick), Input::Encoded(batch)) = (&self.quick, &input)
+        if let (Some(quick), ModelInput::Encoded(batch)) = (&self.quick, &input)
             && let Some(predictions) = quick.predict(batch)
         {
             return Ok(predictions);
@@ -312,13 +312,13 @@ fn run_batches(
 }
 
 impl Engine {
-    fn predict(&mut self, inputs: &[Input]) -> Result<Vec<f64>, String> {
+    fn predict(&mut self, inputs: &[ModelInput]) -> Result<Vec<f64>, String> {
         let mut batches = Vec::new();
         let mut rows = Vec::new();
         for input in inputs {
             match input {
-                Input::Encoded(batch) => batches.push(batch.clone()),
-                Input::Raw(more) => rows.extend_from_slice(more),
+                ModelInput::Encoded(batch) => batches.push(batch.clone()),
+                ModelInput::Raw(more) => rows.extend_from_slice(more),
             }
         }
         match self {
@@ -368,7 +368,7 @@ mod tests {
         let engine = Engine::Program(Box::new(Program::of_script(script)));
         let (requests, queue) = mpsc::channel(2);
         let replies = ["bad", "good"].map(|x| {
-            let input = Input::Raw(vec![Map::from_iter([("x".to_owned(), json!(x))])]);
+            let input = ModelInput::Raw(vec![Map::from_iter([("x".to_owned(), json!(x))])]);
             let (reply, received) = oneshot::channel();
             let request = QueuedRequest {
                 rows: 1,

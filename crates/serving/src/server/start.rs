@@ -19,7 +19,7 @@ use super::versions::{self, Versions};
 use super::{Server, listen, random_hex};
 use crate::model::{Threshold, TrainedModel};
 
-pub struct Settings {
+pub struct ServerSettings {
     /// The model as the user has named it. A server of `NAME@ALIAS` follows the alias.
     pub model: String,
     /// The name for clients, if it is not that of the model.
@@ -58,7 +58,7 @@ impl Listening {
     pub async fn open(
         trained: TrainedModel,
         fleet: Option<Registry>,
-        settings: &Settings,
+        settings: &ServerSettings,
         reporter: Reporter,
     ) -> Result<Listening, Error> {
         let (model, alias) = settings

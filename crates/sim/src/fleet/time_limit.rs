@@ -2,7 +2,7 @@
 
 use bonfire_domain::leader::Input;
 
-use super::{Event, TableFleet};
+use super::{FleetEvent, TableFleet};
 
 impl TableFleet {
     pub(super) fn await_time_limit(&mut self) {
@@ -11,7 +11,7 @@ impl TableFleet {
             limit.0.checked_sub(sweep.running_ms(self.time().wall))
         });
         if let Some(left_ms @ 1..) = left_ms {
-            self.queue.after(left_ms, Event::TimeLimit);
+            self.queue.after(left_ms, FleetEvent::TimeLimit);
         }
     }
 

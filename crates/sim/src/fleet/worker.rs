@@ -10,7 +10,7 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 use super::trainer::Run;
 
-pub(super) struct Worker {
+pub(super) struct TableWorker {
     pub id: WorkerId,
     pub session: Session,
     pub run: Option<Run>,
@@ -21,11 +21,11 @@ pub(super) struct Worker {
     rng: ChaCha8Rng,
 }
 
-impl Worker {
-    pub fn new(seed: u64, number: usize) -> Worker {
+impl TableWorker {
+    pub fn new(seed: u64, number: usize) -> TableWorker {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         rng.set_stream(number as u64);
-        Worker {
+        TableWorker {
             id: WorkerId(0),
             session: Session::new(SessionConfig::new(WorkerId(0), 1)),
             run: None,

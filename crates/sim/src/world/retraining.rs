@@ -9,8 +9,8 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{StartOrder, WorkerEvent};
 use bonfire_domain::origin::Origin;
 use bonfire_domain::retraining::{
-    Comparison, Data, Job, JobResult, NextSweep, Package, Retraining, Rollout, Situation, Step,
-    decide, is_job, remove_job,
+    Comparison, Data, DeploymentSituation, JobResult, NextSweep, Package, Retraining,
+    RetrainingStep, RetrainingTask, Rollout, decide, is_job, remove_job,
 };
 use bonfire_domain::search::Goal;
 use bonfire_domain::session::ExecutorEvent;
@@ -37,7 +37,7 @@ pub(crate) struct Retrainings {
     /// What each node has last read.
     copies: BTreeMap<usize, Database>,
     /// Writes on their way: when they arrive, and the revision that was read.
-    writes: Vec<(u64, u64, Step)>,
+    writes: Vec<(u64, u64, RetrainingStep)>,
     /// Running jobs by worker and slot, each with the time at which it has its result.
     jobs: BTreeMap<(usize, Slot), (AttemptId, u64)>,
     /// Number of retrainings that have started.
@@ -58,11 +58,11 @@ impl Retrainings {
     }
 
     /// Applies a write, and checks I21.
-    fn write(&mut self, step: Step) -> Result<(), String> {
+    fn write(&mut self, step: RetrainingStep) -> Result<(), String> {
         let database = &mut self.database;
         let record = match step {
-            Step::Store(record) => record,
-            Step::Register(mut record, _) => {
+            RetrainingStep::Store(record) => record,
+            RetrainingStep::Register(mut record, _) => {
                 if database.versions.contains(&record.number) {
                     let number = record.number;
                     return Err(format!("I21: retraining {number} registers two versions"));
@@ -71,7 +71,7 @@ impl Retrainings {
                 record.version = Some(database.versions.len() as i64);
                 record
             }
-            Step::RollOut(record, settings) => {
+            RetrainingStep::RollOut(record, settings) => {
                 database.rollout = Some(Rollout {
                     version: settings.version,
                     is_promoted: false,
@@ -79,7 +79,7 @@ impl Retrainings {
                 });
                 record
             }
-            Step::Submit(_) | Step::Resume(_) => return Ok(()),
+            RetrainingStep::Submit(_) | RetrainingStep::Resume(_) => return Ok(()),
         };
         database.records = record.after(&database.records);
         database.revision += 1;
@@ -108,7 +108,7 @@ impl World<'_> {
             .collect::<Vec<_>>()
         {
             let is_unchecked = self.has_bug(PlantedBug::RegistersWithoutRevision)
-                && matches!(step, Step::Register(..));
+                && matches!(step, RetrainingStep::Register(..));
             if revision == self.retrainings.database.revision || is_unchecked {
                 self.retrainings.write(step)?;
             }
@@ -141,7 +141,7 @@ impl World<'_> {
         match wanted.filter(|_| next.is_some_and(|at| *at <= now)) {
             Some(wanted) => {
                 self.retrainings.started += 1;
-                self.retrainings.write(Step::Store(wanted))
+                self.retrainings.write(RetrainingStep::Store(wanted))
             }
             None => Ok(()),
         }
@@ -176,7 +176,7 @@ impl World<'_> {
             let last = last.unwrap_or_default();
             let result = last.job().map(|job| self.result_of(job));
             if let Some(next) = result.and_then(|result| last.accept(result, 0)) {
-                self.retrainings.write(Step::Store(next))?;
+                self.retrainings.write(RetrainingStep::Store(next))?;
             }
             end = AttemptEnd::Reached;
         }
@@ -185,14 +185,14 @@ impl World<'_> {
         self.handle_executor(worker_index, slot, event)
     }
 
-    fn result_of(&mut self, job: Job) -> JobResult {
+    fn result_of(&mut self, job: RetrainingTask) -> JobResult {
         let sweep = NextSweep {
             spec: self.specs[0].canonical(),
             dataset: None,
         };
         match job {
             _ if self.draw(20) == 0 => JobResult::Failed("a column is missing".to_owned()),
-            Job::Choose => JobResult::Chosen {
+            RetrainingTask::Choose => JobResult::Chosen {
                 data: Data {
                     held_out: (self.draw(3) > 0).then(String::new),
                     served_is_refitted: self.draw(2) == 0,
@@ -201,7 +201,7 @@ impl World<'_> {
                 not_compared: None,
                 search: sweep,
             },
-            Job::Judge => JobResult::Judged {
+            RetrainingTask::Judge => JobResult::Judged {
                 comparison: Ok(Comparison {
                     metric: "accuracy".to_owned(),
                     goal: Goal::Maximize,
@@ -211,7 +211,7 @@ impl World<'_> {
                 }),
                 refit: sweep,
             },
-            Job::Package => JobResult::Packaged(Package::default()),
+            RetrainingTask::Package => JobResult::Packaged(Package::default()),
         }
     }
 
@@ -227,7 +227,7 @@ impl World<'_> {
             return Ok(());
         };
         let file = json!({ "model": "m@live", "monitor": { "on_drift": { "run": "a" } } });
-        let now = Situation {
+        let now = DeploymentSituation {
             cluster: node.cluster(),
             name: "d",
             deployment: &StoredDeploymentSpec::from(file),
@@ -246,7 +246,9 @@ impl World<'_> {
             .collect();
         let revision = copy.revision;
         match copy.records.last().and_then(|last| decide(last, &now)) {
-            Some(Step::Submit(command) | Step::Resume(command)) => commands.push(command),
+            Some(RetrainingStep::Submit(command) | RetrainingStep::Resume(command)) => {
+                commands.push(command)
+            }
             Some(write) => {
                 let delay_ms = if self.chance(200) { 5_000 } else { 100 };
                 let at = self.queue.now() + self.draw(delay_ms);

@@ -19,7 +19,7 @@ use ring::digest::{Context, SHA256};
 use tempfile::NamedTempFile;
 
 use super::README;
-use super::settings::Settings;
+use super::settings::HubSettings;
 use crate::remote::{HttpServer, credentials};
 
 /// Number of hexadecimal digits in a commit, and in the SHA-256 digest that the hub gives for large files.
@@ -31,7 +31,7 @@ pub struct Snapshot {
     name: String,
     revision: String,
     pub commit: String,
-    settings: Settings,
+    settings: HubSettings,
     /// The folder of the model in the cache.
     cache: PathBuf,
     origin: Origin,
@@ -75,7 +75,7 @@ impl Snapshot {
     /// # Errors
     /// There is no such model or revision, or neither the hub nor the cache can say.
     pub async fn find(name: &str, revision: &str, reporter: Reporter) -> Result<Snapshot, Error> {
-        let settings = Settings::read()?;
+        let settings = HubSettings::read()?;
         let mut snapshot = Snapshot {
             name: name.to_owned(),
             revision: revision.to_owned(),

@@ -9,7 +9,7 @@ use bonfire_web::variable;
 const ENDPOINT: &str = "https://huggingface.co";
 const HURRY_SECONDS: u64 = 10;
 
-pub struct Settings {
+pub struct HubSettings {
     pub endpoint: String,
     pub token: Option<String>,
     /// The folder with all models.
@@ -19,10 +19,10 @@ pub struct Settings {
     pub hurry: Duration,
 }
 
-impl Settings {
+impl HubSettings {
     /// # Errors
     /// Nothing says where the cache is.
-    pub fn read() -> Result<Settings, Error> {
+    pub fn read() -> Result<HubSettings, Error> {
         let path = |name| variable(name).map(|text| expand(&text));
         let caches = path("XDG_CACHE_HOME").or_else(|| Some(std::env::home_dir()?.join(".cache")));
         let home = path("HF_HOME").or(caches.map(|caches| caches.join("huggingface")));
@@ -41,7 +41,7 @@ impl Settings {
         let token = token.or_else(|| clean(std::fs::read_to_string(token_file?).ok()?));
         let endpoint = variable("HF_ENDPOINT").unwrap_or_else(|| ENDPOINT.to_owned());
         let seconds = variable("HF_HUB_ETAG_TIMEOUT").and_then(|text| text.parse::<u64>().ok());
-        Ok(Settings {
+        Ok(HubSettings {
             endpoint: endpoint.trim_end_matches('/').to_owned(),
             token: token.filter(|_| !is_true(variable("HF_HUB_DISABLE_IMPLICIT_TOKEN"))),
             cache: cache

@@ -1,6 +1,6 @@
 //! Selects the label, the task and the feature columns.
 
-use super::{DraftError, Table};
+use super::{DataTable, DraftError};
 use crate::dataset::Column;
 use crate::meaning::Accepted;
 use crate::spec::{ColumnKind, Task, nearest};
@@ -23,7 +23,7 @@ const NAME_BYTES_MAX: u64 = 20;
 const PHRASE_CHARS_MIN: usize = 5;
 
 /// The input of the model.
-pub(super) enum Input<'a> {
+pub(super) enum ChosenInput<'a> {
     Table,
     /// A table with these columns of texts and images.
     Mixed(Vec<&'a Column>),
@@ -36,26 +36,30 @@ pub(super) struct Choice<'a> {
     pub(super) why_label: &'static str,
     pub(super) task: Task,
     pub(super) why_task: String,
-    pub(super) input: Input<'a>,
+    pub(super) input: ChosenInput<'a>,
     /// Columns that are not used, and why: a predicate, such as `is empty`.
     pub(super) dropped: Vec<(&'a Column, String)>,
 }
 
 impl Choice<'_> {
     /// Whether one of the features has dates.
-    pub(super) fn has_dates(&self, table: &Table<'_>) -> bool {
+    pub(super) fn has_dates(&self, table: &DataTable<'_>) -> bool {
         let is_date = |column: &Column| {
             let accepted = Accepted::of(column, table.rows.count());
             (accepted.dates.is_some() || column.has_digit_dates())
                 && self.label.is_none_or(|label| label.name != column.name)
                 && !self.dropped.iter().any(|(c, _)| c.name == column.name)
         };
-        matches!(self.input, Input::Table | Input::Mixed(_)) && table.columns.iter().any(is_date)
+        matches!(self.input, ChosenInput::Table | ChosenInput::Mixed(_))
+            && table.columns.iter().any(is_date)
     }
 }
 
 /// - `label`: the column to predict, if the user has chosen it.
-pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choice<'a>, DraftError> {
+pub(super) fn choose<'a>(
+    table: &DataTable<'a>,
+    label: Option<&str>,
+) -> Result<Choice<'a>, DraftError> {
     let columns = table.columns;
     if let ([text], None) = (columns, label)
         && text.kind == ColumnKind::Text
@@ -65,7 +69,7 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
             why_label: "",
             task: Task::LanguageModel,
             why_task: "learns to continue the text".to_owned(),
-            input: Input::Text(text),
+            input: ChosenInput::Text(text),
             dropped: Vec::new(),
         });
     }
@@ -96,34 +100,34 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
     let dates = others.iter().filter(is_date).count();
     let is_for_trees = |column: &Column| has_many_categories(column, table.rows);
     let input = match (images, longest) {
-        (Some(images), _) => Input::Image(images),
+        (Some(images), _) => ChosenInput::Image(images),
         (None, Some(text))
             if dropped.len() + dates == others.len()
                 && (task == Task::Classification || !is_for_trees(text)) =>
         {
-            Input::Text(text)
+            ChosenInput::Text(text)
         }
-        _ => Input::Table,
+        _ => ChosenInput::Table,
     };
     let candidates = dropped.iter().map(|(column, _)| *column);
     let embedded = embedded_columns(candidates, &input, table.rows);
     let has_others = dropped.len() + dates < others.len();
     let input = match embedded.len() {
         0 => input,
-        1 if !has_others && !matches!(input, Input::Table) => input,
+        1 if !has_others && !matches!(input, ChosenInput::Table) => input,
         _ => {
             dropped.retain(|(column, _)| !embedded.contains(column));
-            Input::Mixed(embedded)
+            ChosenInput::Mixed(embedded)
         }
     };
     dropped.retain(|(column, _)| !is_for_trees(column));
-    if matches!(input, Input::Image(_) | Input::Text(_)) {
+    if matches!(input, ChosenInput::Image(_) | ChosenInput::Text(_)) {
         dropped.clear(); // no other column is used anyway
     }
     if !table.rows.is_all() {
         dropped.retain(|(column, _)| column.nulls < table.rows.count()); // other rows may have values
     }
-    if matches!(input, Input::Table) && dropped.len() == others.len() {
+    if matches!(input, ChosenInput::Table) && dropped.len() == others.len() {
         let reasons = not_used(
             dropped
                 .iter()
@@ -150,7 +154,7 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
 /// - `input`: the choice without such networks.
 fn embedded_columns<'a>(
     unusable: impl Iterator<Item = &'a Column>,
-    input: &Input<'a>,
+    input: &ChosenInput<'a>,
     rows: Rows,
 ) -> Vec<&'a Column> {
     let is_readable = |column: &&Column| {
@@ -165,8 +169,8 @@ fn embedded_columns<'a>(
             || column.bytes.unwrap_or(0) > PHRASE_BYTES_MAX * (rows.count() - column.nulls)
     };
     let is_worthwhile = match input {
-        Input::Image(column) => column.has_encoded_images(),
-        Input::Text(_) => true,
+        ChosenInput::Image(column) => column.has_encoded_images(),
+        ChosenInput::Text(_) => true,
         _ => columns.iter().any(is_long),
     };
     if is_worthwhile { columns } else { Vec::new() }
@@ -220,7 +224,7 @@ fn most_values(column: &Column, are: impl Fn(&str) -> bool) -> bool {
 }
 
 fn choose_label<'a>(
-    table: &Table<'a>,
+    table: &DataTable<'a>,
     label: Option<&str>,
 ) -> Result<(&'a Column, &'static str), String> {
     let columns = table.columns;

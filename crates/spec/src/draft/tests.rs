@@ -50,7 +50,7 @@ fn draft_of(columns: &[Column], label: Option<&str>) -> Result<Draft, String> {
 }
 
 fn draft_of_rows(columns: &[Column], label: Option<&str>, rows: Rows) -> Result<Draft, String> {
-    let table = Table {
+    let table = DataTable {
         dataset: "my data.csv",
         valid: None,
         title: "my data",
@@ -290,7 +290,7 @@ fn a_class_that_a_sample_hardly_has_is_rare() {
 fn small_tables_are_cross_validated() {
     let columns = [number("a"), classes("b", 2)];
     for (rows_expected, folds) in [(49, 0), (50, 5), (10_000, 5), (10_001, 0)] {
-        let table = Table {
+        let table = DataTable {
             dataset: "a.csv",
             valid: None,
             title: "a",

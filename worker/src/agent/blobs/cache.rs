@@ -30,11 +30,11 @@ pub struct Cache {
 struct Inner {
     dir: PathBuf,
     bytes_max: u64,
-    state: Mutex<State>,
+    state: Mutex<CacheState>,
 }
 
 #[derive(Default)]
-struct State {
+struct CacheState {
     pins: BTreeMap<Digest, u32>,
     /// The sizes of the pinned blobs for which space was claimed.
     claimed: BTreeMap<Digest, u64>,
@@ -266,7 +266,7 @@ impl Cache {
         Ok(bytes_before - bytes)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, CacheState> {
         self.inner
             .state
             .lock()

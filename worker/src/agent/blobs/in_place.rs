@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::fetcher::{BlobFetcher, FetchError};
 
-pub struct Place {
+pub struct DatasetLocation {
     /// A folder or an address.
     pub root: String,
     pub fence: Fence,
@@ -19,7 +19,7 @@ pub struct Place {
 
 #[derive(Clone)]
 pub struct PlacedFile {
-    pub place: Arc<Place>,
+    pub place: Arc<DatasetLocation>,
     pub path: String,
     pub pack: Pack,
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use bonfire_data::files::{Checksums, Pack, Span};
+use bonfire_data::files::{Pack, PackChecksums, Span};
 use bonfire_domain::Digest;
 use bonfire_proto::client::ClientError;
 use bytes::Bytes;
@@ -56,7 +56,7 @@ pub struct PieceReader {
 
 /// Bytes of the data in a pack.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct WantedRange {
     /// The number of the pack.
     pub pack: usize,
     pub range: Range<u64>,
@@ -96,11 +96,11 @@ impl PieceReader {
     ///
     /// # Errors
     /// [`FetchError::Gone`] if the fleet has no intact copy.
-    pub async fn read(self: &Arc<Self>, wanted: Vec<Wanted>) -> Result<Vec<u8>, FetchError> {
+    pub async fn read(self: &Arc<Self>, wanted: Vec<WantedRange>) -> Result<Vec<u8>, FetchError> {
         let this = Arc::clone(self);
         let (mut bytes, blocks) = blocking(move || {
             let range_of =
-                |one: &Wanted| (this.packs.pack(one.pack).blob.digest, one.range.clone());
+                |one: &WantedRange| (this.packs.pack(one.pack).blob.digest, one.range.clone());
             let (bytes, missing) = this.pieces.store.read(wanted.iter().map(range_of));
             (bytes, this.blocks_of(&wanted, &missing))
         })
@@ -130,7 +130,7 @@ impl PieceReader {
     /// Downloads pieces that will soon be read, in the order in which they arrive. An error shows when the piece is read.
     pub async fn read_ahead(
         self: Arc<Self>,
-        mut requests: tokio::sync::mpsc::Receiver<Vec<Wanted>>,
+        mut requests: tokio::sync::mpsc::Receiver<Vec<WantedRange>>,
     ) {
         let mut running = JoinSet::new();
         while let Some(wanted) = requests.recv().await {
@@ -180,13 +180,13 @@ impl PieceReader {
     /// The blocks that have the ranges with these numbers, by pack, start and end. Blocks consist of whole chunks.
     fn blocks_of(
         &self,
-        wanted: &[Wanted],
+        wanted: &[WantedRange],
         numbers: &[usize],
     ) -> BTreeMap<(usize, u64, u64), Targets> {
         let mut blocks = BTreeMap::<_, Targets>::new();
         let mut numbers = numbers.iter().peekable();
         let mut position = 0;
-        for (number, Wanted { pack, range, piece }) in wanted.iter().enumerate() {
+        for (number, WantedRange { pack, range, piece }) in wanted.iter().enumerate() {
             if numbers.next_if_eq(&&number).is_some() {
                 let piece = span(self.packs.pack(*pack), piece).checked_range();
                 for block in range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES) {
@@ -250,7 +250,7 @@ impl PieceReader {
 
     /// Downloads whole chunks. The checksums of the pack are kept like its data, so they need no memory.
     async fn download_data(&self, pack: Pack, range: Range<u64>) -> Result<Bytes, FetchError> {
-        let are_intact = move |bytes: &[u8]| Checksums::new(&pack, bytes.to_vec()).is_some();
+        let are_intact = move |bytes: &[u8]| PackChecksums::new(&pack, bytes.to_vec()).is_some();
         let download = |range| self.download(pack, range, are_intact);
         let checksums = self.load(
             [pack.blob.digest; 2],
@@ -258,7 +258,7 @@ impl PieceReader {
             true,
             download,
         );
-        let checksums = Checksums::new(&pack, checksums.await?);
+        let checksums = PackChecksums::new(&pack, checksums.await?);
         let span = span(pack, &range);
         let is_intact = move |bytes: &[u8]| {
             checksums

@@ -34,14 +34,14 @@ kill "$guard"; wait "$guard" 2>/dev/null
 exit "$status""#;
 
 pub(super) struct Check {
-    state: watch::Sender<State>,
+    state: watch::Sender<HealthCheckState>,
     /// Its processes are marked like those of a program with this folder, which does not exist.
     mark: PathBuf,
     task: AbortOnDropHandle<()>,
 }
 
 #[derive(Clone, Default)]
-struct State {
+struct HealthCheckState {
     /// Why the last check has failed.
     problem: Option<String>,
     /// The numbers of the last request, and of the last one that came before the start of a finished check.
@@ -53,9 +53,9 @@ impl Check {
     /// `None` if no command is configured.
     pub fn start(config: &CheckConfig, spool: &Path) -> Option<Check> {
         let command = config.command.clone()?;
-        let state = watch::Sender::new(State {
+        let state = watch::Sender::new(HealthCheckState {
             asked: 1,
-            ..State::default()
+            ..HealthCheckState::default()
         });
         let mark = spool.join("check");
         let checks = repeat(command, config.clone(), mark.clone(), state.clone());
@@ -82,7 +82,8 @@ impl Check {
     pub async fn result(&self) -> Option<String> {
         let mut state = self.state.subscribe();
         let asked = state.borrow().asked;
-        let is_known = |state: &State| state.problem.is_some() || state.answered >= asked;
+        let is_known =
+            |state: &HealthCheckState| state.problem.is_some() || state.answered >= asked;
         state.wait_for(is_known).await.ok()?.problem.clone()
     }
 
@@ -92,7 +93,12 @@ impl Check {
     }
 }
 
-async fn repeat(command: String, config: CheckConfig, mark: PathBuf, state: watch::Sender<State>) {
+async fn repeat(
+    command: String,
+    config: CheckConfig,
+    mark: PathBuf,
+    state: watch::Sender<HealthCheckState>,
+) {
     let mut requests = state.subscribe();
     let mut is_stuck = false;
     loop {

@@ -14,7 +14,7 @@ const RELEASE_MAX: Duration = Duration::from_secs(10);
 
 /// Whether trials of this worker run on a GPU.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Usage {
+pub(super) enum GpuOccupancy {
     Unused,
     Running,
     /// When the last one ended.
@@ -36,7 +36,7 @@ pub(super) fn used_percent_max() -> u64 {
 /// `answer`: the latest one; `None` before the first.
 pub(super) fn decide_trouble(
     answer: Option<&Answer>,
-    usage: Usage,
+    usage: GpuOccupancy,
     used_percent_max: u64,
 ) -> Option<(TroubleKind, String)> {
     let checking = |text: &str| Some((TroubleKind::Checking, text.to_owned()));
@@ -55,13 +55,13 @@ pub(super) fn decide_trouble(
         return None;
     }
     match usage {
-        Usage::Running => None,
+        GpuOccupancy::Running => None,
         // The answer is from when the trial still ran. The next one is on its way, and no trial starts without it.
-        Usage::Freed(at) if *asked < at => None,
-        Usage::Freed(at) if *asked < at + RELEASE_MAX => {
+        GpuOccupancy::Freed(at) if *asked < at => None,
+        GpuOccupancy::Freed(at) if *asked < at + RELEASE_MAX => {
             checking("the memory of its last trial is being released")
         }
-        Usage::Freed(_) | Usage::Unused => {
+        GpuOccupancy::Freed(_) | GpuOccupancy::Unused => {
             let [used, total] = [used, total].map(|bytes| bytes / f64::from(1 << 30));
             let text = format!(
                 "other processes use {used:.1} of its {total:.1} GiB, more than {used_percent_max} % ({USED_VARIABLE})"
@@ -88,15 +88,15 @@ mod tests {
         };
         // Of 100 bytes: used, and used by processes of the worker.
         for (used, own, usage, percent, expected) in [
-            (25, 0, Usage::Unused, 25, None),
-            (26, 0, Usage::Unused, 25, Some(Occupied)),
-            (100, 0, Usage::Unused, 100, None),
-            (90, 70, Usage::Unused, 25, None),
-            (90, 0, Usage::Running, 25, None),
-            (90, 0, Usage::Freed(at(21)), 25, None),
-            (90, 0, Usage::Freed(at(11)), 25, Some(Checking)),
-            (90, 0, Usage::Freed(at(10)), 25, Some(Occupied)),
-            (1, 0, Usage::Freed(at(19)), 25, None),
+            (25, 0, GpuOccupancy::Unused, 25, None),
+            (26, 0, GpuOccupancy::Unused, 25, Some(Occupied)),
+            (100, 0, GpuOccupancy::Unused, 100, None),
+            (90, 70, GpuOccupancy::Unused, 25, None),
+            (90, 0, GpuOccupancy::Running, 25, None),
+            (90, 0, GpuOccupancy::Freed(at(21)), 25, None),
+            (90, 0, GpuOccupancy::Freed(at(11)), 25, Some(Checking)),
+            (90, 0, GpuOccupancy::Freed(at(10)), 25, Some(Occupied)),
+            (1, 0, GpuOccupancy::Freed(at(19)), 25, None),
         ] {
             let reading = Reading {
                 memory_used_bytes: Some(used),
@@ -107,7 +107,10 @@ mod tests {
             let found = kind(Ok(reading), usage, percent);
             assert_eq!(found, expected, "{used} {own} {usage:?}");
         }
-        assert_eq!(kind(Ok(Reading::default()), Usage::Unused, 25), None);
-        assert_eq!(kind(Err("lost".into()), Usage::Running, 25), Some(Broken));
+        assert_eq!(kind(Ok(Reading::default()), GpuOccupancy::Unused, 25), None);
+        assert_eq!(
+            kind(Err("lost".into()), GpuOccupancy::Running, 25),
+            Some(Broken)
+        );
     }
 }

@@ -20,7 +20,7 @@ use self::folder::{FolderUse, FolderUsers};
 use super::{Loader, LoaderRequest, from_data_error};
 use crate::agent::blobs::cache::Cache;
 use crate::agent::blobs::fetcher::BlobFetcher;
-use crate::agent::blobs::in_place::{Place, refusal};
+use crate::agent::blobs::in_place::{DatasetLocation, refusal};
 use crate::agent::blobs::on_cache;
 use crate::agent::blobs::pieces::{PieceReader, Pieces};
 use crate::agent::proxy::files::{FileStream, Source, Tree, Warn};
@@ -44,7 +44,7 @@ struct Sources {
     /// The same for all specs that give their programs the same files.
     key: Digest,
     /// Each after its subfolder, which is empty if it has none.
-    trees: Vec<(String, FileTree, Option<Arc<Place>>)>,
+    trees: Vec<(String, FileTree, Option<Arc<DatasetLocation>>)>,
     /// All that is stored for them.
     blobs: Vec<DatasetFile>,
 }
@@ -121,7 +121,11 @@ impl Loader {
     }
 
     /// The coordinator is asked for each attempt, because the operator may have withdrawn the place.
-    async fn place(&self, source: &str, tree: &FileTree) -> Result<Option<Arc<Place>>, AttemptEnd> {
+    async fn place(
+        &self,
+        source: &str,
+        tree: &FileTree,
+    ) -> Result<Option<Arc<DatasetLocation>>, AttemptEnd> {
         let (Some(root), Some(index)) = (
             tree.place.clone(),
             tree.index.first().map(|blob| blob.digest),
@@ -133,7 +137,7 @@ impl Loader {
             .call(|coordinator| async move { coordinator.blobs.check_place(source).await });
         let listed = listed.await.map_err(refusal).map_err(from_data_error)?;
         let fence = on_cache(&self.fetcher.cache, |_| Fence::new(listed)).await?;
-        Ok(Some(Arc::new(Place { root, fence, index })))
+        Ok(Some(Arc::new(DatasetLocation { root, fence, index })))
     }
 
     async fn tree(&self, sources: &Sources) -> Result<Arc<Tree>, AttemptEnd> {

@@ -16,9 +16,9 @@ pub type Status = (Activity, u64, u64);
 
 /// The progress of one attempt. Cheap to clone.
 #[derive(Clone)]
-pub struct LoadProgress(Arc<Mutex<State>>);
+pub struct LoadProgress(Arc<Mutex<LoadingState>>);
 
-struct State {
+struct LoadingState {
     /// Those that are under way, in the order in which they began. The first one is shown, because the others are parts of it.
     stages: BTreeMap<u64, Status>,
     next_stage: u64,
@@ -34,7 +34,7 @@ pub struct Stage {
 
 impl Default for LoadProgress {
     fn default() -> LoadProgress {
-        LoadProgress(Arc::new(Mutex::new(State {
+        LoadProgress(Arc::new(Mutex::new(LoadingState {
             stages: BTreeMap::new(),
             next_stage: 0,
             began: Instant::now(),
@@ -80,7 +80,7 @@ impl LoadProgress {
         self.lock().last_change.elapsed()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, LoadingState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,6 +1,6 @@
 //! Prepares images or features together with the other workers that need them. Each takes the next free part until none is left.
 
-use bonfire_data::{DataError, Division, Part, Step};
+use bonfire_data::{DataError, Division, PendingPart, PrepareStep};
 use bonfire_domain::Slot;
 use bonfire_domain::dataset::{DatasetManifest, Preparation};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
@@ -50,14 +50,14 @@ impl Loader {
         &self,
         whole: &Task<'_>,
         division: &Division<'_>,
-        step: Step,
+        step: PrepareStep,
         results: &[Vec<String>],
         slot: Slot,
     ) -> Result<Option<Vec<String>>, AttemptEnd> {
         let activity = match step {
-            Step::Decode => Activity::DecodingImages,
-            Step::Split | Step::Write => Activity::WritingImages,
-            Step::Features => Activity::ComputingFeatures,
+            PrepareStep::Decode => Activity::DecodingImages,
+            PrepareStep::Split | PrepareStep::Write => Activity::WritingImages,
+            PrepareStep::Features => Activity::ComputingFeatures,
         };
         let parts = division.parts(results).map_err(invalid)? as u32;
         let stage = self.progress.begin(activity, 0);
@@ -68,7 +68,7 @@ impl Loader {
             let Some((reply, lease)) = taken.await? else {
                 return Ok(None);
             };
-            if step != Step::Split {
+            if step != PrepareStep::Split {
                 stage.set((activity, reply.done, reply.total));
             }
             let lease = match (reply.answer, lease) {
@@ -81,7 +81,7 @@ impl Loader {
                 }
             };
             let number = lease.part as usize;
-            let result = self.do_part(whole, division, Part { results, number }, slot);
+            let result = self.do_part(whole, division, PendingPart { results, number }, slot);
             if !lease.finish(result.await?).await {
                 return Ok(None);
             }
@@ -92,7 +92,7 @@ impl Loader {
         &self,
         whole: &Task<'_>,
         division: &Division<'_>,
-        part: Part<'_>,
+        part: PendingPart<'_>,
         slot: Slot,
     ) -> Result<String, AttemptEnd> {
         if let Some(key) = division.stored_key(part.number)

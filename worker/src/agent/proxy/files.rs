@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Body;
 use crate::agent::blobs::fetcher::FetchError;
-use crate::agent::blobs::pieces::{PieceReader, Wanted};
+use crate::agent::blobs::pieces::{PieceReader, WantedRange};
 
 pub use tree::{Source, Tree};
 
@@ -45,7 +45,7 @@ pub type Warn = Box<dyn Fn(&str, String) + Send + Sync>;
 pub struct FileStream {
     tree: Arc<Tree>,
     reader: Arc<PieceReader>,
-    ahead: mpsc::Sender<Vec<Wanted>>,
+    ahead: mpsc::Sender<Vec<WantedRange>>,
     _reading_ahead: AbortOnDropHandle<()>,
     cache_bytes: u64,
     read_bytes: AtomicU64,
@@ -217,7 +217,7 @@ impl FileStream {
 
     /// Reads the next [`PART_BYTES`], and removes them from `ranges`.
     async fn read_part(&self, ranges: &mut Ranges) -> Result<Bytes, Refusal> {
-        let mut wanted = Vec::<Wanted>::with_capacity(ranges.len());
+        let mut wanted = Vec::<WantedRange>::with_capacity(ranges.len());
         let mut left = PART_BYTES;
         while let Some((range, piece)) = ranges.pop() {
             let end = range.end.min(range.start + left);

@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::health::Diagnosis;
 use super::keep::Keeping;
-use super::losses::RunningProgram;
+use super::losses::ProgramAtRisk;
 use super::uploads::Progress;
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
@@ -33,7 +33,7 @@ pub(super) struct ActiveAttempt {
     pub(super) id: AttemptId,
     pub(super) loader: Loader,
     pub(super) limits: Limits,
-    pub(super) program: Option<RunningProgram>,
+    pub(super) program: Option<ProgramAtRisk>,
     /// The folder for its temporary files. `None` if it writes none, or if `folder` looks after them.
     pub(super) spool: Option<PathBuf>,
     /// The task that downloads its files. Set until the executor gets the order to begin.

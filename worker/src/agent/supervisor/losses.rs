@@ -6,17 +6,17 @@ use bonfire_domain::spec::Spec;
 
 use super::SlotSupervisors;
 
-pub(super) struct RunningProgram {
+pub(super) struct ProgramAtRisk {
     label: String,
     /// Whether the attempt has started from a checkpoint.
     has_continued: bool,
     may_start_over: bool,
 }
 
-impl RunningProgram {
+impl ProgramAtRisk {
     /// `None` for servers, and for built-in models, which save when they are told to.
-    pub(super) fn of(spec: &Spec, order: &StartOrder) -> Option<RunningProgram> {
-        (spec.program.is_some() && !is_server(spec)).then(|| RunningProgram {
+    pub(super) fn of(spec: &Spec, order: &StartOrder) -> Option<ProgramAtRisk> {
+        (spec.program.is_some() && !is_server(spec)).then(|| ProgramAtRisk {
             label: order.label.clone(),
             has_continued: order.from.is_some(),
             may_start_over: spec.may_start_over(),

@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bonfire_data::{DataError, Division, FeatureJob, Part, Progress, prepare_from_features};
+use bonfire_data::{DataError, Division, FeatureJob, PendingPart, Progress, prepare_from_features};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetManifest, Preparation, PreparedManifest};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
@@ -30,7 +30,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How the attempt that needs the data ends.
 pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> {
     let features = order.features.iter().map(|text| serde_json::from_str(text));
-    let task = Task {
+    let task = PrepareDocuments {
         preparation: serde_json::from_str(&order.preparation).map_err(json_error)?,
         dataset: serde_json::from_str(&order.dataset).map_err(json_error)?,
         valid: order
@@ -72,14 +72,14 @@ fn json_error(error: serde_json::Error) -> AttemptEnd {
 }
 
 /// The JSON documents of a [`PrepareOrder`].
-struct Task {
+struct PrepareDocuments {
     preparation: Preparation,
     dataset: DatasetManifest,
     valid: Option<DatasetManifest>,
     features: Vec<PreparedManifest>,
 }
 
-impl Task {
+impl PrepareDocuments {
     /// Of the files that are not on this machine, one at a time is in memory.
     fn run(
         &self,
@@ -91,7 +91,7 @@ impl Task {
         let valid = self.valid.as_ref();
         let preparation = &self.preparation;
         let features = &self.features[..];
-        let part = (order.part.as_ref()).map(|(results, number)| Part {
+        let part = (order.part.as_ref()).map(|(results, number)| PendingPart {
             results,
             number: *number,
         });

@@ -85,14 +85,14 @@ pub(super) fn norm_of(values: impl Iterator<Item = f32>) -> f64 {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::models::{CASES, Model};
-    use super::super::training::Part;
+    use super::super::models::{CASES, CheckModel};
+    use super::super::training::TrainingPart;
     use super::super::training::tests::on_cpu;
     use super::*;
 
-    fn results(model: Model, precision: Precision) -> Trained {
+    fn results(model: CheckModel, precision: Precision) -> Trained {
         let measures_speed = false;
-        on_cpu(model, precision, Part::Compared { measures_speed })
+        on_cpu(model, precision, TrainingPart::Compared { measures_speed })
     }
 
     /// f16 stands for TF32, which only a GPU has.
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn values_in_the_wrong_place_are_found() {
-        let cpu = results(Model::Regression, Precision::F32);
+        let cpu = results(CheckModel::Regression, Precision::F32);
         let problem = |change: fn(&mut Trained)| {
             let mut gpu = cpu.clone();
             change(&mut gpu);

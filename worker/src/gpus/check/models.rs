@@ -10,7 +10,7 @@ const CLASSES: usize = 10;
 /// GPUs have other kernels, and pad their rows, if sizes are no multiples of 2, 4 or 16. So the last three models only have odd ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Model {
+pub enum CheckModel {
     Mlp,
     Cnn,
     Transformer,
@@ -21,59 +21,63 @@ pub enum Model {
 }
 
 /// What is compared with the CPU in f32.
-pub const CASES: [(Model, Precision); 12] = [
-    (Model::Mlp, Precision::F32),
-    (Model::Cnn, Precision::F32),
-    (Model::Transformer, Precision::F32),
-    (Model::Regression, Precision::F32),
-    (Model::OddCnn, Precision::F32),
-    (Model::OddTransformer, Precision::F32),
-    (Model::Cnn, Precision::Bf16),
-    (Model::Transformer, Precision::Bf16),
-    (Model::Regression, Precision::Bf16),
-    (Model::Cnn, Precision::F16),
-    (Model::Transformer, Precision::F16),
-    (Model::Regression, Precision::F16),
+pub const CASES: [(CheckModel, Precision); 12] = [
+    (CheckModel::Mlp, Precision::F32),
+    (CheckModel::Cnn, Precision::F32),
+    (CheckModel::Transformer, Precision::F32),
+    (CheckModel::Regression, Precision::F32),
+    (CheckModel::OddCnn, Precision::F32),
+    (CheckModel::OddTransformer, Precision::F32),
+    (CheckModel::Cnn, Precision::Bf16),
+    (CheckModel::Transformer, Precision::Bf16),
+    (CheckModel::Regression, Precision::Bf16),
+    (CheckModel::Cnn, Precision::F16),
+    (CheckModel::Transformer, Precision::F16),
+    (CheckModel::Regression, Precision::F16),
 ];
 
-impl Model {
+impl CheckModel {
     pub fn name(self) -> &'static str {
         match self {
-            Model::Mlp => "mlp",
-            Model::Cnn => "cnn",
-            Model::Transformer => "transformer",
-            Model::Regression => "regression",
-            Model::OddCnn => "odd cnn",
-            Model::OddTransformer => "odd transformer",
+            CheckModel::Mlp => "mlp",
+            CheckModel::Cnn => "cnn",
+            CheckModel::Transformer => "transformer",
+            CheckModel::Regression => "regression",
+            CheckModel::OddCnn => "odd cnn",
+            CheckModel::OddTransformer => "odd transformer",
         }
     }
 
     /// Whether the check also resumes it and measures its speed.
     pub fn is_resumed(self, precision: Precision) -> bool {
-        precision == Precision::F32 && matches!(self, Model::Mlp | Model::Cnn | Model::Transformer)
+        precision == Precision::F32
+            && matches!(
+                self,
+                CheckModel::Mlp | CheckModel::Cnn | CheckModel::Transformer
+            )
     }
 
     /// The settings of the model in a spec, the shape of a row, and the rows in a batch.
     fn describe(self) -> (&'static str, InputShape, usize) {
         match self {
-            Model::Mlp => ("mlp, hidden: [256, 128]", InputShape::Features(64), 64),
-            Model::Cnn => ("cnn, channels: [16, 32]", InputShape::Image([1, 8, 8]), 32),
-            Model::Transformer => (
+            CheckModel::Mlp => ("mlp, hidden: [256, 128]", InputShape::Features(64), 64),
+            CheckModel::Cnn => ("cnn, channels: [16, 32]", InputShape::Image([1, 8, 8]), 32),
+            CheckModel::Transformer => (
                 "transformer, layers: 1, width: 32",
                 InputShape::Bytes { context: 16 },
                 16,
             ),
-            Model::Regression => (
+            CheckModel::Regression => (
                 "mlp, hidden: [67, 5], activation: tanh",
                 InputShape::Features(13),
                 37,
             ),
-            Model::OddCnn => (
+            CheckModel::OddCnn => (
                 "cnn, channels: [5, 7], hidden: 19, activation: tanh",
                 InputShape::Image([3, 9, 7]),
                 13,
             ),
-            Model::OddTransformer => (
+            CheckModel::OddTransformer => (
                 "transformer, layers: 1, heads: 3, width: 21",
                 InputShape::Bytes { context: 11 },
                 7,
@@ -86,7 +90,7 @@ impl Model {
     }
 
     pub fn output(self) -> OutputShape {
-        if self != Model::Regression {
+        if self != CheckModel::Regression {
             return classes();
         }
         OutputShape::Value {
@@ -107,7 +111,7 @@ impl Model {
             InputShape::Bytes { context } => format!("text: {{ column: x, context: {context} }}"),
         };
         let task = match self {
-            Model::Regression => "regression",
+            CheckModel::Regression => "regression",
             _ => "classification",
         };
         read_spec(&format!(

@@ -12,7 +12,7 @@ use bonfire_engine::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::models::Model;
+use super::models::CheckModel;
 
 /// Number of steps that are compared. A checkpoint is taken after half of them.
 const STEPS: u64 = 6;
@@ -22,15 +22,15 @@ const MEASURING_TIME: Duration = Duration::from_millis(400);
 const UNREAD_STEPS_MAX: u64 = 32;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::gpus) struct Training {
-    pub model: Model,
+pub(in crate::gpus) struct CheckTraining {
+    pub model: CheckModel,
     pub precision: Precision,
     pub device: DeviceSpec,
-    pub part: Part,
+    pub part: TrainingPart,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::gpus) enum Part {
+pub(in crate::gpus) enum TrainingPart {
     /// Without dropout, whose random numbers differ between devices.
     Compared { measures_speed: bool },
     /// Writes a checkpoint to this file on the way.
@@ -52,7 +52,7 @@ pub(in crate::gpus) struct Trained {
     pub samples_per_second: Option<f64>,
 }
 
-impl Training {
+impl CheckTraining {
     /// # Errors
     /// Those of the trainer, or the checkpoint cannot be written or read.
     pub fn run(&self) -> Result<Trained, TrainError> {
@@ -60,20 +60,20 @@ impl Training {
         let trainer = trainer.as_mut();
         let batch = self.model.batch();
         match &self.part {
-            Part::Compared { measures_speed } => {
+            TrainingPart::Compared { measures_speed } => {
                 let mut trained = results_to_compare(trainer, &batch)?;
                 if *measures_speed {
                     trained.samples_per_second = Some(measure(trainer, &batch, MEASURING_TIME)?);
                 }
                 return Ok(trained);
             }
-            Part::Uninterrupted(file) => {
+            TrainingPart::Uninterrupted(file) => {
                 train(trainer, &batch, 0..STEPS / 2, STEPS / 2)?;
                 let Saved { weights, optimizer } = trainer.save()?;
                 let bytes = postcard::to_stdvec(&(weights, optimizer)).map_err(failed)?;
                 std::fs::write(file, bytes).map_err(failed)?;
             }
-            Part::Resumed(file) => {
+            TrainingPart::Resumed(file) => {
                 let bytes = std::fs::read(file).map_err(failed)?;
                 let (weights, optimizer) = postcard::from_bytes(&bytes).map_err(failed)?;
                 trainer.load(&Saved { weights, optimizer })?;
@@ -88,8 +88,8 @@ impl Training {
 
     fn build(&self) -> Result<Box<dyn GradientTrainer>, TrainError> {
         let mut spec = self.model.spec(match self.part {
-            Part::Compared { .. } => 0.0,
-            Part::Uninterrupted(_) | Part::Resumed(_) => 0.1,
+            TrainingPart::Compared { .. } => 0.0,
+            TrainingPart::Uninterrupted(_) | TrainingPart::Resumed(_) => 0.1,
         })?;
         spec.train.precision = self.precision;
         build_network(&TrainerConfig {
@@ -199,8 +199,8 @@ pub(super) mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    pub fn on_cpu(model: Model, precision: Precision, part: Part) -> Trained {
-        let training = Training {
+    pub fn on_cpu(model: CheckModel, precision: Precision, part: TrainingPart) -> Trained {
+        let training = CheckTraining {
             model,
             precision,
             device: DeviceSpec::Cpu,
@@ -213,10 +213,10 @@ pub(super) mod tests {
     fn each_model_resumes_exactly_on_the_cpu() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("checkpoint");
-        for model in [Model::Mlp, Model::Cnn, Model::Transformer] {
+        for model in [CheckModel::Mlp, CheckModel::Cnn, CheckModel::Transformer] {
             let parts = [
-                Part::Uninterrupted(file.clone()),
-                Part::Resumed(file.clone()),
+                TrainingPart::Uninterrupted(file.clone()),
+                TrainingPart::Resumed(file.clone()),
             ];
             let [whole, resumed] = parts.map(|part| on_cpu(model, Precision::F32, part).weights);
             assert_eq!((whole.len(), whole), (64, resumed), "{model:?}");

@@ -7,7 +7,7 @@ use bonfire_domain::{AttemptId, Digest};
 /// An event with its sequence number.
 pub(super) type Numbered = (u64, WorkerEvent);
 /// An attempt, and the missing blobs of its checkpoint.
-type MissingBlobs = (AttemptId, Vec<Digest>);
+type MissingCheckpointBlobs = (AttemptId, Vec<Digest>);
 
 /// The blobs that an event refers to. `None` if its manifest is invalid.
 pub(super) fn blobs_of(event: &WorkerEvent) -> Option<Vec<BlobRef>> {
@@ -28,7 +28,7 @@ pub(super) fn blobs_of(event: &WorkerEvent) -> Option<Vec<BlobRef>> {
 pub(super) fn separate_incomplete(
     events: Vec<Numbered>,
     missing: &[Digest],
-) -> (Vec<Numbered>, Vec<MissingBlobs>) {
+) -> (Vec<Numbered>, Vec<MissingCheckpointBlobs>) {
     let is_missing = |digest: &Digest| missing.binary_search(digest).is_ok();
     let mut complete = Vec::new();
     let mut incomplete = Vec::new();

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 /// Something that needs a dataset, with its name.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", content = "name", rename_all = "snake_case")]
-pub(in crate::api::http) enum User {
+pub(in crate::api::http) enum DatasetDependent {
     Sweep(String),
     FeatureView(String),
     /// A dataset whose next update continues from these rows.
@@ -23,14 +23,14 @@ pub(in crate::api::http) enum User {
     Model(String),
 }
 
-impl fmt::Display for User {
+impl fmt::Display for DatasetDependent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            User::Sweep(name) => write!(f, "the sweep {name}"),
-            User::FeatureView(name) => write!(f, "the feature view {name}"),
-            User::Dataset(name) => write!(f, "the next update of the dataset {name}"),
-            User::Deployment(name) => write!(f, "the deployment {name}"),
-            User::Model(name) => write!(f, "the registered model {name}"),
+            DatasetDependent::Sweep(name) => write!(f, "the sweep {name}"),
+            DatasetDependent::FeatureView(name) => write!(f, "the feature view {name}"),
+            DatasetDependent::Dataset(name) => write!(f, "the next update of the dataset {name}"),
+            DatasetDependent::Deployment(name) => write!(f, "the deployment {name}"),
+            DatasetDependent::Model(name) => write!(f, "the registered model {name}"),
         }
     }
 }
@@ -52,17 +52,17 @@ impl Deletion<'_> {
         cluster: &Cluster,
         sources: &Map<String, Value>,
         deployments: &[Deployment],
-    ) -> Vec<User> {
+    ) -> Vec<DatasetDependent> {
         let sweeps = cluster.sweeps_using(self.name, self.versions).into_iter();
-        let mut users: Vec<User> = sweeps.map(User::Sweep).collect();
+        let mut users: Vec<DatasetDependent> = sweeps.map(DatasetDependent::Sweep).collect();
         for (name, source) in sources {
             let versions = cluster.library().datasets().get(name);
             let newest = versions.and_then(|versions| versions.last().copied());
             if self.is_used_by_source(name, source, newest) {
                 users.push(if is_view(source) {
-                    User::FeatureView(name.clone())
+                    DatasetDependent::FeatureView(name.clone())
                 } else {
-                    User::Dataset(name.clone())
+                    DatasetDependent::Dataset(name.clone())
                 });
             }
         }
@@ -71,7 +71,7 @@ impl Deletion<'_> {
             if retrain.is_some_and(|retrain| self.is_used_by_retraining(retrain))
                 || self.is_chosen_by_retraining(deployment)
             {
-                users.push(User::Deployment(deployment.name.clone()));
+                users.push(DatasetDependent::Deployment(deployment.name.clone()));
             }
         }
         users

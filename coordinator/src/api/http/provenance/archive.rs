@@ -16,7 +16,7 @@ const TEXTS_BYTES_MAX: u64 = 8 << 20;
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(PartialEq)]
-struct Entry {
+struct ArchivedFile {
     bytes: u64,
     mode: u32,
     digest: blake3::Hash,
@@ -26,7 +26,7 @@ struct Entry {
 pub(super) fn list(archive: &[u8]) -> io::Result<Vec<StoredFile>> {
     let entries = read(archive, &BTreeSet::new())?.into_iter();
     Ok(entries
-        .map(|(name, Entry { bytes, .. })| StoredFile { name, bytes })
+        .map(|(name, ArchivedFile { bytes, .. })| StoredFile { name, bytes })
         .collect())
 }
 
@@ -66,7 +66,7 @@ pub(super) fn diff(old: &[u8], new: &[u8]) -> io::Result<Vec<FileDiff>> {
 }
 
 /// `wanted`: the files whose text is needed.
-fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<String, Entry>> {
+fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<String, ArchivedFile>> {
     let mut entries = BTreeMap::new();
     let mut room = TEXTS_BYTES_MAX;
     if archive.is_empty() {
@@ -95,7 +95,7 @@ fn read(archive: &[u8], wanted: &BTreeSet<&String>) -> io::Result<BTreeMap<Strin
         let digest = hasher.update_reader(file)?.finalize();
         entries.insert(
             name,
-            Entry {
+            ArchivedFile {
                 bytes,
                 mode,
                 digest,

@@ -36,13 +36,13 @@ const COMPRESSION: i32 = 3;
 pub(super) struct Archive {
     contents: File,
     /// By their paths.
-    pub(super) files: BTreeMap<PathBuf, Entry>,
+    pub(super) files: BTreeMap<PathBuf, SubmittedEntry>,
     /// An empty file for the result.
     packed: File,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Entry {
+pub(super) enum SubmittedEntry {
     File(Content),
     Folder,
     /// A symbolic link, or a hard link to something that the archive lacks.
@@ -104,14 +104,16 @@ impl Archive {
             allowed.set(HEADERS_BYTES_MAX);
             let content = match entry.header().entry_type() {
                 EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                    Entry::File(Content {
+                    SubmittedEntry::File(Content {
                         offset,
                         bytes: size,
                         is_executable: entry.header().mode()? & 0o111 != 0,
                     })
                 }
-                EntryType::Link | EntryType::Symlink => original.map_or(Entry::Link, Entry::File),
-                EntryType::Directory => Entry::Folder,
+                EntryType::Link | EntryType::Symlink => {
+                    original.map_or(SubmittedEntry::Link, SubmittedEntry::File)
+                }
+                EntryType::Directory => SubmittedEntry::Folder,
                 // These have no content. The command skips pipes and devices, too.
                 EntryType::XGlobalHeader | EntryType::Fifo | EntryType::Char | EntryType::Block => {
                     continue;
@@ -136,7 +138,7 @@ impl Archive {
             return Ok(None);
         };
         match self.files.get(&inner_path(&target)?) {
-            Some(Entry::File(content)) => Ok(Some(*content)),
+            Some(SubmittedEntry::File(content)) => Ok(Some(*content)),
             _ => Ok(None),
         }
     }
@@ -147,7 +149,7 @@ impl Archive {
     /// There is no such file.
     pub(super) fn take_spec(&mut self, path: &str) -> io::Result<Vec<u8>> {
         let path = inner_path(Path::new(path))?;
-        let Some(Entry::File(content)) = self.files.get(&path).copied() else {
+        let Some(SubmittedEntry::File(content)) = self.files.get(&path).copied() else {
             let mut paths = self.files.keys();
             let other = paths.find(|other| **other != path && other.ends_with(&path));
             let hint = other.map_or_else(String::new, |other| format!("; did you mean {other:?}?"));
@@ -166,10 +168,10 @@ impl Archive {
     }
 
     /// Whether an entry has the content of the file `format` in a data directory.
-    pub(super) fn is_format_of_data(&self, entry: Entry) -> bool {
+    pub(super) fn is_format_of_data(&self, entry: SubmittedEntry) -> bool {
         const START: &[u8] = b"bonfire-data ";
         let mut start = [0; START.len()];
-        let Entry::File(content) = entry else {
+        let SubmittedEntry::File(content) = entry else {
             return false;
         };
         content.bytes >= START.len() as u64
@@ -188,7 +190,7 @@ impl Archive {
         let encoder = zstd::Encoder::new(BufWriter::new(&self.packed), COMPRESSION)?;
         let mut tar = tar::Builder::new(encoder);
         for (path, content) in &self.files {
-            let Entry::File(content) = content else {
+            let SubmittedEntry::File(content) = content else {
                 continue;
             };
             let mut header = tar::Header::new_gnu();

@@ -8,7 +8,7 @@ use bonfire_domain::admit::left_over::LeftOver;
 use bonfire_domain::admit::paths::{relative_path, script_of, words};
 use bonfire_domain::spec::{Problem, Program};
 
-use super::archive::{Archive, Entry, inner_path};
+use super::archive::{Archive, SubmittedEntry, inner_path};
 
 /// Names of files and folders that are never stored.
 const PRIVATE: [&str; 3] = [".git", "__pycache__", ".env"];
@@ -51,7 +51,7 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     // Empty folders are not stored, and a program cannot miss anything in them.
     archive
         .files
-        .retain(|_, entry| !matches!(entry, Entry::Folder));
+        .retain(|_, entry| !matches!(entry, SubmittedEntry::Folder));
     // What the command names is left out if the archive has it before the selection, but not after it.
     let named = program.command.iter().flat_map(|argument| words(argument));
     let mut left_out: BTreeSet<_> = named.filter_map(relative_path).collect();
@@ -78,7 +78,7 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     if let Some((link, _)) = archive
         .files
         .iter()
-        .find(|(_, entry)| matches!(entry, Entry::Link))
+        .find(|(_, entry)| matches!(entry, SubmittedEntry::Link))
     {
         let message = format!("{link:?} is a link: put its target in the archive (tar -h)");
         selection.problems.push(Problem::at_path("files", message));

@@ -11,7 +11,7 @@ use bonfire_domain::view::DatasetDocument;
 
 use super::{StoredView, View, all, definition, is_view, newest};
 use crate::dataset::import::{self, Import};
-use crate::dataset::lineage::Job;
+use crate::dataset::lineage::LineageOperation;
 use crate::dataset::sql::{self, Sql, Uses, WrittenColumn, quoted};
 use crate::dataset::{files, newest_version, store_source, stored_source};
 use crate::{Client, Error, Reporter, documents, text};
@@ -70,7 +70,7 @@ pub async fn bring_up_to_date(client: &Client, view: &View) -> Result<DatasetMan
     client
         .reporter
         .note(&format!("computing the feature view {}", view.name));
-    let job = Job::begin(&view.name);
+    let job = LineageOperation::begin(&view.name);
     let inputs = versions.keys().map(|name| (String::new(), name.clone()));
     let inputs = inputs.collect();
     let computed: Result<DatasetManifest, Error> = async move {

@@ -81,21 +81,21 @@ pub async fn publish(
 
 /// A row of a view. Times are seconds since 1970.
 #[derive(Debug, Default)]
-struct Row {
+struct ViewRow {
     time: f64,
     /// When its values became known; minus infinity if they always were.
     created: f64,
     features: Map<String, Value>,
 }
 
-impl Row {
+impl ViewRow {
     /// The time from which it can be used.
     fn since(&self) -> f64 {
         self.time.max(self.created)
     }
 
     /// Whether a join prefers it to a row that comes earlier in the view.
-    fn replaces(&self, other: &Row) -> bool {
+    fn replaces(&self, other: &ViewRow) -> bool {
         (self.time, self.created) >= (other.time, other.created)
     }
 }
@@ -103,13 +103,13 @@ impl Row {
 /// The rows of an entity that matter from now on.
 #[derive(Default)]
 struct History {
-    current: Option<Row>,
-    later: Vec<Row>,
+    current: Option<ViewRow>,
+    later: Vec<ViewRow>,
 }
 
 impl History {
     /// Adds the next row of the view. Its features are only read if it is kept.
-    fn add(&mut self, mut row: Row, now: f64, features: impl FnOnce() -> Map<String, Value>) {
+    fn add(&mut self, mut row: ViewRow, now: f64, features: impl FnOnce() -> Map<String, Value>) {
         if row.since() > now {
             row.features = features();
             self.later.push(row);
@@ -120,7 +120,7 @@ impl History {
     }
 
     /// The rows in the order in which they replace each other.
-    fn into_rows(mut self) -> Vec<Row> {
+    fn into_rows(mut self) -> Vec<ViewRow> {
         self.later.sort_by(|a, b| a.since().total_cmp(&b.since()));
         let mut rows: Vec<_> = self.current.into_iter().collect();
         for row in self.later {
@@ -159,10 +159,10 @@ fn histories(
             else {
                 continue;
             };
-            let row = Row {
+            let row = ViewRow {
                 time: time / time_divisor,
                 created: created / created_divisor,
-                ..Row::default()
+                ..ViewRow::default()
             };
             if !row.since().is_finite() {
                 continue;
@@ -214,10 +214,10 @@ mod tests {
             let rows = [0, 2, 4].map(|at| (digit(at), digit(at + 1), at));
             let mut history = History::default();
             for (time, created, at) in rows {
-                let row = Row {
+                let row = ViewRow {
                     time,
                     created,
-                    ..Row::default()
+                    ..ViewRow::default()
                 };
                 history.add(row, 1.0, || Map::from_iter([("x".to_owned(), at.into())]));
             }

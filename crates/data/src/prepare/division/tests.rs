@@ -76,7 +76,7 @@ fn images_in_parts_equal_those_of_one_machine() {
         for _ in division.steps() {
             let run = |number| {
                 let results = &results;
-                let part = Part { results, number };
+                let part = PendingPart { results, number };
                 let inputs = division.inputs(part).unwrap();
                 let only_inputs = |digest: &Digest| {
                     assert!(inputs.iter().any(|file| file.blob.digest == *digest));

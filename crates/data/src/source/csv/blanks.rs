@@ -5,14 +5,14 @@ use std::io::{self, Read};
 /// Leaves one blank between values, and none at the start and the end of a line. Quoted values stay as they are.
 pub(super) struct SingleBlanks<R> {
     inner: R,
-    state: State,
+    state: BlankScanState,
     /// Converted text, and how much of it has been read.
     out: Vec<u8>,
     read: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum BlankScanState {
     LineStart,
     /// After blanks that follow a value.
     Between,
@@ -25,7 +25,7 @@ impl<R: Read> SingleBlanks<R> {
     pub fn new(inner: R) -> SingleBlanks<R> {
         SingleBlanks {
             inner,
-            state: State::LineStart,
+            state: BlankScanState::LineStart,
             out: Vec::new(),
             read: 0,
         }
@@ -34,17 +34,22 @@ impl<R: Read> SingleBlanks<R> {
     fn step(&mut self, byte: u8) {
         let before = self.state;
         self.state = match (before, byte) {
-            (State::Quoted, b'"') => State::AfterQuote,
-            (State::Quoted, _) => State::Quoted,
-            (State::LineStart, b' ' | b'\t') => return,
-            (_, b' ' | b'\t') => State::Between,
-            (_, b'\r' | b'\n') => State::LineStart,
-            (State::LineStart | State::Between | State::AfterQuote, b'"') => State::Quoted,
-            _ => State::Plain,
+            (BlankScanState::Quoted, b'"') => BlankScanState::AfterQuote,
+            (BlankScanState::Quoted, _) => BlankScanState::Quoted,
+            (BlankScanState::LineStart, b' ' | b'\t') => return,
+            (_, b' ' | b'\t') => BlankScanState::Between,
+            (_, b'\r' | b'\n') => BlankScanState::LineStart,
+            (
+                BlankScanState::LineStart | BlankScanState::Between | BlankScanState::AfterQuote,
+                b'"',
+            ) => BlankScanState::Quoted,
+            _ => BlankScanState::Plain,
         };
         match (before, self.state) {
-            (_, State::Between) => {}
-            (State::Between, State::Plain | State::Quoted) => self.out.extend([b' ', byte]),
+            (_, BlankScanState::Between) => {}
+            (BlankScanState::Between, BlankScanState::Plain | BlankScanState::Quoted) => {
+                self.out.extend([b' ', byte])
+            }
             _ => self.out.push(byte),
         }
     }

@@ -7,7 +7,7 @@ use crate::nulls::{Missing, NullValues};
 use crate::number::{Decimal, parse};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Content {
+pub(super) enum FirstRowKind {
     Names,
     /// It may also be data, so the user must be told.
     ProbablyNames,
@@ -51,10 +51,10 @@ impl<'a> FirstRow<'a> {
 
     /// - `width`: the number of cells in most rows.
     /// - `is_named`: whether the user names a column.
-    pub fn content(&self, width: usize, is_named: impl Fn(&str) -> bool) -> Content {
+    pub fn content(&self, width: usize, is_named: impl Fn(&str) -> bool) -> FirstRowKind {
         let texts = || self.columns(CellKind::Text);
         if texts().any(|i| is_named(self.cells[i].trim())) {
-            return Content::Names;
+            return FirstRowKind::Names;
         }
         let is_shifted = self.cells.len() != width;
         if self.has(CellKind::Number) || self.has(CellKind::Date) {
@@ -63,24 +63,24 @@ impl<'a> FirstRow<'a> {
                 || (!texts().any(|i| self.resembles_its_column(i))
                     && (self.has_years() || self.counts_columns() || self.has_steps()));
             return if is_header {
-                Content::ProbablyNames
+                FirstRowKind::ProbablyNames
             } else {
-                Content::Data
+                FirstRowKind::Data
             };
         }
         if is_shifted || self.below.is_empty() || texts().any(|i| self.is_above_values(i)) {
-            return Content::Names;
+            return FirstRowKind::Names;
         }
         let similar: Vec<usize> = texts().filter(|i| self.resembles_its_column(*i)).collect();
         if similar
             .iter()
             .any(|i| extension(self.cells[*i].trim()).is_some())
         {
-            Content::Data
+            FirstRowKind::Data
         } else if similar.is_empty() && texts().any(|i| self.has_few_categories(i)) {
-            Content::Names
+            FirstRowKind::Names
         } else {
-            Content::ProbablyNames
+            FirstRowKind::ProbablyNames
         }
     }
 
@@ -241,12 +241,12 @@ fn extension(text: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use super::Content::{Data, Names, ProbablyNames};
+    use super::FirstRowKind::{Data, Names, ProbablyNames};
     use super::*;
 
     /// Rows are divided by `;` and values by `,`. The user names the column `target`.
     #[track_caller]
-    fn check(text: &str, expected: Content) {
+    fn check(text: &str, expected: FirstRowKind) {
         let cells = |row: &str| row.split(',').map(str::to_owned).collect();
         let rows: Vec<Vec<String>> = text.split(';').map(cells).collect();
         let nulls = NullValues::default();

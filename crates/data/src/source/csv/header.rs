@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use bonfire_spec::excerpt;
 
 use super::dialect::common_width;
-use super::first_row::{Content, FirstRow};
+use super::first_row::{FirstRow, FirstRowKind};
 use crate::notice::Notice;
 use crate::nulls::NullValues;
 use crate::source::import_log::ImportLog;
@@ -42,14 +42,14 @@ impl Header {
             _ => first.len(),
         };
         let content = match given {
-            Some(true) => Content::Names,
-            Some(false) => Content::Data,
+            Some(true) => FirstRowKind::Names,
+            Some(false) => FirstRowKind::Data,
             None => FirstRow::new(first, below, nulls).content(width, &is_named),
         };
-        let is_present = content != Content::Data;
+        let is_present = content != FirstRowKind::Data;
         let shown: Vec<_> = first.iter().take(3).map(|cell| excerpt(cell)).collect();
         let shown = shown.join(", ");
-        if content == Content::ProbablyNames {
+        if content == FirstRowKind::ProbablyNames {
             notices.push(Notice::source(format!(
                 "the first row ({shown}, ...) is read as column names. If it is data, set data.header: false (with init or dataset add: --header false)"
             )));

@@ -18,7 +18,7 @@ pub(super) struct QuoteNormaliser<R> {
     allows_cut_off: bool,
     /// Whether the last line ends inside a quoted value. Known once that line has been read.
     pub is_cut_off: bool,
-    state: State,
+    state: QuoteScanState,
     /// Number of backslashes right before the current byte. They are written later, since the next byte may be a quote.
     backslashes: usize,
     /// Whether the last byte was a `\r` that ended a line.
@@ -35,7 +35,7 @@ pub(super) struct QuoteNormaliser<R> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum QuoteScanState {
     /// At the start of a value.
     Start,
     Plain,
@@ -58,7 +58,7 @@ impl<R: Read> QuoteNormaliser<R> {
             has_escapes,
             allows_cut_off,
             is_cut_off: false,
-            state: State::Start,
+            state: QuoteScanState::Start,
             backslashes: 0,
             after_return: false,
             line: 1,
@@ -86,7 +86,7 @@ impl<R: Read> QuoteNormaliser<R> {
             self.add(&chunk[..count])?;
         }
         self.chunk = chunk;
-        if count? == 0 && self.state == State::Quoted && !self.is_cut_off {
+        if count? == 0 && self.state == QuoteScanState::Quoted && !self.is_cut_off {
             let last_line = self.line - u64::from(has_line_end);
             self.is_cut_off = self.allows_cut_off && self.quote_line == last_line;
             if !self.is_cut_off {
@@ -97,15 +97,15 @@ impl<R: Read> QuoteNormaliser<R> {
     }
 
     fn add(&mut self, chunk: &[u8]) -> io::Result<()> {
-        let is_simple = matches!(self.state, State::Start | State::Plain)
+        let is_simple = matches!(self.state, QuoteScanState::Start | QuoteScanState::Plain)
             && !self.after_return
             && !chunk.iter().any(|b| *b == b'"' || *b == b'\r');
         if let (true, Some(last)) = (is_simple, chunk.last()) {
             self.out.extend_from_slice(chunk);
             self.line += chunk.iter().filter(|b| **b == b'\n').count() as u64;
             self.state = match *last {
-                b if b == self.delimiter || b == b'\n' => State::Start,
-                _ => State::Plain,
+                b if b == self.delimiter || b == b'\n' => QuoteScanState::Start,
+                _ => QuoteScanState::Plain,
             };
             return Ok(());
         }
@@ -116,7 +116,7 @@ impl<R: Read> QuoteNormaliser<R> {
         if std::mem::take(&mut self.after_return) && byte == b'\n' {
             return Ok(());
         }
-        if self.state == State::Quoted {
+        if self.state == QuoteScanState::Quoted {
             self.step_quoted(byte);
             return Ok(());
         }
@@ -124,21 +124,21 @@ impl<R: Read> QuoteNormaliser<R> {
             b'\r' | b'\n' => {
                 self.after_return = byte == b'\r';
                 self.line += 1;
-                self.state = State::Start;
+                self.state = QuoteScanState::Start;
                 self.out.push(b'\n');
                 return Ok(());
             }
-            b'"' if self.state == State::Start => {
+            b'"' if self.state == QuoteScanState::Start => {
                 self.quote_line = self.line;
-                self.state = State::Quoted;
+                self.state = QuoteScanState::Quoted;
             }
-            b'"' if self.state == State::AfterQuote => self.state = State::Quoted,
-            byte if byte == self.delimiter => self.state = State::Start,
-            _ if self.state == State::AfterQuote && self.quote_line < self.line => {
+            b'"' if self.state == QuoteScanState::AfterQuote => self.state = QuoteScanState::Quoted,
+            byte if byte == self.delimiter => self.state = QuoteScanState::Start,
+            _ if self.state == QuoteScanState::AfterQuote && self.quote_line < self.line => {
                 let problem = format!("ends in the middle of a value in line {}", self.line);
                 return Err(self.quote_error(&problem));
             }
-            _ => self.state = State::Plain,
+            _ => self.state = QuoteScanState::Plain,
         }
         self.out.push(byte);
         Ok(())
@@ -159,7 +159,7 @@ impl<R: Read> QuoteNormaliser<R> {
         self.out.extend(std::iter::repeat_n(b'\\', kept));
         match byte {
             b'"' if is_escaped => self.out.push(b'"'),
-            b'"' => self.state = State::AfterQuote,
+            b'"' => self.state = QuoteScanState::AfterQuote,
             b'\n' => self.line += 1,
             _ => {}
         }
@@ -180,7 +180,7 @@ impl<R: Read> Read for QuoteNormaliser<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.row_bytes_left == 0 {
             let problem = match self.state {
-                State::Quoted => {
+                QuoteScanState::Quoted => {
                     return Err(self.quote_error("is not closed within the maximum size of a row"));
                 }
                 _ => format!(

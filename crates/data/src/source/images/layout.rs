@@ -47,7 +47,7 @@ const FILLERS: [&str; 12] = [
 ];
 
 #[derive(Debug, Default)]
-pub(super) struct Layout {
+pub(super) struct ImageFolderLayout {
     /// For each image its class, if it has one.
     pub classes: Vec<Option<Arc<str>>>,
     /// The outermost folders that are sets.
@@ -60,15 +60,15 @@ pub(super) struct Layout {
 
 /// The images in a folder, and its folders.
 #[derive(Default)]
-struct Folder {
+struct ImageFolder {
     images: Vec<usize>,
-    folders: BTreeMap<String, Folder>,
+    folders: BTreeMap<String, ImageFolder>,
 }
 
-impl Layout {
+impl ImageFolderLayout {
     /// - `names`: the paths of the images below the folder that the user has named.
-    pub fn of(names: &[PathBuf]) -> Layout {
-        let mut root = Folder::default();
+    pub fn of(names: &[PathBuf]) -> ImageFolderLayout {
+        let mut root = ImageFolder::default();
         for (index, name) in names.iter().enumerate() {
             let parts = name.parent().into_iter().flatten();
             let folder = parts.fold(&mut root, |folder, part| {
@@ -77,15 +77,15 @@ impl Layout {
             });
             folder.images.push(index);
         }
-        let mut layout = Layout {
+        let mut layout = ImageFolderLayout {
             classes: vec![None; names.len()],
-            ..Layout::default()
+            ..ImageFolderLayout::default()
         };
         layout.add_folders(&root, PathBuf::new(), false);
         layout
     }
 
-    fn add_folders(&mut self, parent: &Folder, at: PathBuf, is_in_set: bool) {
+    fn add_folders(&mut self, parent: &ImageFolder, at: PathBuf, is_in_set: bool) {
         for (name, folder) in &parent.folders {
             let path = at.join(name);
             let is_only = parent.folders.len() == 1;
@@ -113,7 +113,7 @@ impl Layout {
         }
     }
 
-    fn set_class(&mut self, folder: &Folder, class: &Arc<str>) {
+    fn set_class(&mut self, folder: &ImageFolder, class: &Arc<str>) {
         for index in &folder.images {
             self.classes[*index] = Some(Arc::clone(class));
         }
@@ -123,7 +123,7 @@ impl Layout {
     }
 }
 
-impl Folder {
+impl ImageFolder {
     /// The purpose of one of its folders, if that is a set. A name alone does not decide: `train`, `valid` and `test_tube` are classes, too.
     fn purpose_of(&self, name: &str) -> Option<Purpose> {
         let folder = &self.folders[name];
@@ -147,8 +147,8 @@ impl Folder {
     }
 
     /// Whether one of its folders is named like a set, and has all the classes of `folder`, as `train/cat` has beside `extra/cat`.
-    fn has_set_like(&self, folder: &Folder) -> bool {
-        let has_classes = |set: &Folder| {
+    fn has_set_like(&self, folder: &ImageFolder) -> bool {
+        let has_classes = |set: &ImageFolder| {
             folder
                 .folders
                 .keys()
@@ -162,7 +162,7 @@ impl Folder {
     }
 
     /// Whether it shares the name of one of its folders with another folder of `parent`, as sets with the same classes do.
-    fn shares_folders_within(&self, parent: &Folder) -> bool {
+    fn shares_folders_within(&self, parent: &ImageFolder) -> bool {
         self.folders.keys().any(|name| {
             let all = parent.folders.values();
             all.filter(|other| other.folders.contains_key(name)).count() > 1
@@ -242,7 +242,7 @@ mod tests {
         ] {
             let name = |folder: &str| PathBuf::from(folder.trim_matches('.')).join("a.jpg");
             let names: Vec<PathBuf> = folders.split(' ').map(name).collect();
-            let classes = Layout::of(&names).classes;
+            let classes = ImageFolderLayout::of(&names).classes;
             let found: Vec<&str> = classes
                 .iter()
                 .map(|c| c.as_deref().unwrap_or("-"))

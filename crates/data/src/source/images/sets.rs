@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::ImageFiles;
-use super::layout::{Layout, Purpose};
+use super::layout::{ImageFolderLayout, Purpose};
 use crate::notice::Notice;
 use crate::source::files::{Format, all_files};
 
@@ -21,7 +21,7 @@ pub fn image_sets(folder: &Path) -> Option<ImageSets> {
     let is_image = |file: &PathBuf| Format::of(file) == Some(Format::Images);
     let (images, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_image);
     let names = ImageFiles::new(folder, images.clone()).names;
-    let layout = Layout::of(&names);
+    let layout = ImageFolderLayout::of(&names);
     let labelled = || {
         names
             .iter()

@@ -1,7 +1,7 @@
 //! Handles connections, heartbeats and events of workers, and removes workers that are lost.
 
 use crate::ability::Abilities;
-use crate::cluster::{Cluster, Turn, WorkerState};
+use crate::cluster::{Cluster, EventTiming, WorkerState};
 use crate::command::{Admission, Command};
 use crate::fault::{AttemptEnd, LostCause};
 use crate::id::{AttemptId, Now, WallMs, WorkerId};
@@ -346,7 +346,7 @@ impl Leader {
         // Two events change nothing, so their blobs do not matter: one that is repeated, and a checkpoint of an outdated attempt.
         let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
         let is_outdated = matches!(&event, WorkerEvent::Checkpointed { id, .. } if cluster.current(*id).is_none());
-        if turn == Some(Turn::Past) || is_outdated {
+        if turn == Some(EventTiming::Past) || is_outdated {
             return self.events(time, cluster, worker, vec![(sequence, event)]);
         }
         let is_postponed = |state: &WorkerState| state.postponed.contains_key(&sequence);
@@ -395,7 +395,7 @@ impl Leader {
             let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
             // Servers are left out, because they may restart on the same slot.
             if let WorkerEvent::Ended { id, .. } = event
-                && turn != Some(Turn::Behind)
+                && turn != Some(EventTiming::Behind)
                 && let Some(slot) = cluster.current(id).and_then(|trial| trial.slot)
                 && id.attempt.member() == 0
                 && let Some(sweep) = cluster.sweep(id.trial.sweep)

@@ -17,7 +17,7 @@ use crate::placement::{
 const NO_LIMIT: u64 = 1_008;
 
 /// An attempt that has slots, or is about to get them.
-pub(in crate::leader) struct Holder<'a> {
+pub(in crate::leader) struct SlotHolder<'a> {
     pub(in crate::leader) sweep: &'a Sweep,
     pub(in crate::leader) places: Vec<Place>,
     /// `None` unless it runs and was not told to stop.
@@ -27,7 +27,7 @@ pub(in crate::leader) struct Holder<'a> {
 }
 
 /// Slots that a waiting trial will get.
-pub(in crate::leader) struct Kept<'a> {
+pub(in crate::leader) struct ReservedSlots<'a> {
     pub(in crate::leader) sweep: &'a Sweep,
     pub(in crate::leader) places: Vec<Place>,
     /// `None` if the attempts on them are leaving.
@@ -47,7 +47,10 @@ pub(in crate::leader) struct Wait {
 
 impl Leader {
     /// The attempts that have slots, including proposed ones, and the lines in which they stand.
-    pub(in crate::leader) fn holders<'a>(&self, cluster: &'a Cluster) -> (Vec<Holder<'a>>, Lines) {
+    pub(in crate::leader) fn holders<'a>(
+        &self,
+        cluster: &'a Cluster,
+    ) -> (Vec<SlotHolder<'a>>, Lines) {
         let mut attempts: BTreeMap<AttemptId, (&Sweep, Vec<Place>)> = BTreeMap::new();
         for (id, sweep, place) in cluster.workers().flat_map(|w| cluster.places_on(w)) {
             let attempt = attempts.entry(id.without_member());
@@ -70,7 +73,7 @@ impl Leader {
                 });
                 trials.push((holders.len(), trial));
             }
-            holders.push(Holder {
+            holders.push(SlotHolder {
                 sweep,
                 places,
                 running: None,
@@ -127,7 +130,10 @@ impl Leader {
 
 impl<'a> Round<'a> {
     /// The load with the kept slots for which `counts` is true; `None` if there are none.
-    pub(in crate::leader) fn load_with(&self, counts: impl Fn(&Kept<'a>) -> bool) -> Option<Load> {
+    pub(in crate::leader) fn load_with(
+        &self,
+        counts: impl Fn(&ReservedSlots<'a>) -> bool,
+    ) -> Option<Load> {
         let mut load = None;
         for kept in self.kept.iter().filter(|kept| counts(kept)) {
             let load = load.get_or_insert_with(|| self.load.clone());
@@ -139,7 +145,7 @@ impl<'a> Round<'a> {
     }
 
     /// Whether a trial of this sweep would delay the one for which slots are kept.
-    pub(in crate::leader) fn would_delay(&self, sweep: &Sweep, kept: &Kept<'_>) -> bool {
+    pub(in crate::leader) fn would_delay(&self, sweep: &Sweep, kept: &ReservedSlots<'_>) -> bool {
         let Some(wait) = kept.wait else {
             return true;
         };
@@ -202,7 +208,7 @@ impl<'a> Round<'a> {
             seems_long: is_patient && ends.iter().any(is_long),
             is_overtaken: is_patient && starts.min().is_some_and(is_recent),
         });
-        self.kept.push(Kept {
+        self.kept.push(ReservedSlots {
             sweep,
             places,
             wait,
@@ -229,14 +235,14 @@ impl<'a> Round<'a> {
         })
     }
 
-    fn start_of(&self, holder: &Holder<'_>) -> WallMs {
+    fn start_of(&self, holder: &SlotHolder<'_>) -> WallMs {
         let running = holder.running.as_ref();
         let start = running.and_then(|(trial, _)| trial.limit_start());
         start.unwrap_or(self.time.wall)
     }
 
     /// When a waiting trial can have the slots of an attempt at the latest; `None` for a server.
-    fn end_of(&self, holder: &Holder<'_>, waiting: &Position) -> Option<WallMs> {
+    fn end_of(&self, holder: &SlotHolder<'_>, waiting: &Position) -> Option<WallMs> {
         let running = holder.running.as_ref();
         if holder.is_leaving || running.is_some_and(|(_, position)| position.yields_to(waiting)) {
             return Some(self.time.wall);

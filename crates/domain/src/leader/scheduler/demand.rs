@@ -10,14 +10,14 @@ use crate::id::{SlotId, SweepId};
 use crate::job::JOB_LABEL;
 use crate::leader::Leader;
 use crate::placement::Load;
-use crate::pool::{Demand, Machine, Situation};
+use crate::pool::{Machine, PoolSituation, SweepDemand};
 
 /// Of sweeps that wait with the same needs, only this many are looked at.
 const QUEUE_FRONT: usize = 1_024;
 
 impl Leader {
     /// What pools decide from.
-    pub fn situation(&self, cluster: &Cluster) -> Situation {
+    pub fn situation(&self, cluster: &Cluster) -> PoolSituation {
         let waiting = self.agenda.fronts(QUEUE_FRONT);
         let ranks: BTreeSet<Rank> = waiting.chain(self.agenda.active()).collect();
         let sweeps = ranks.iter().filter_map(|rank| cluster.sweep(rank.sweep));
@@ -48,7 +48,7 @@ impl Leader {
         }
         let lost = self.lost_workers(cluster);
         let lost = lost.filter_map(|lost| lost.info.labels.get(JOB_LABEL).cloned());
-        Situation {
+        PoolSituation {
             demands,
             machines: cluster
                 .workers()
@@ -61,11 +61,11 @@ impl Leader {
     /// The members that running trials of a sweep could add, and those of the trials that could start.
     ///
     /// - `queued`: its attempts that wait behind others on a slot. They would move to a free one.
-    fn demands(&self, cluster: &Cluster, sweep: &Sweep, queued: usize) -> Vec<Demand> {
+    fn demands(&self, cluster: &Cluster, sweep: &Sweep, queued: usize) -> Vec<SweepDemand> {
         let resources = &sweep.spec.resources;
         let min = usize::from(resources.min_workers());
         let max = usize::from(resources.workers);
-        let demand = |members, group, save_ms| Demand {
+        let demand = |members, group, save_ms| SweepDemand {
             sweep: sweep.name.clone(),
             spec: sweep.spec.clone(),
             members,

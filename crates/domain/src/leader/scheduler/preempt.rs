@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use super::backfill::Kept;
+use super::backfill::ReservedSlots;
 use super::fair_share::{Position, size};
 use super::fill::{Fill, Need};
 use super::round::Round;
@@ -88,7 +88,7 @@ impl<'a> Round<'a> {
         places.truncate(allowed);
         let got = size(&sweep.spec, places.len());
         let wait = None;
-        self.kept.push(Kept {
+        self.kept.push(ReservedSlots {
             sweep,
             places,
             wait,

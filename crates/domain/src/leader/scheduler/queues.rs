@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::fair_share::{Account, Class, Rank, size};
 use super::place::needs_slots;
-use super::usage::Usage;
+use super::usage::FairShareUsage;
 use crate::cluster::{Cluster, Revision, Sweep, SweepState};
 use crate::id::{LogIndex, Now, SweepId, WallMs};
 use crate::leader::asks::may_be_exhausted;
@@ -63,7 +63,7 @@ pub(in crate::leader) struct Agenda {
     long_waiting: BTreeSet<(Now, SweepId)>,
     on_workers: usize,
     time_limits: BTreeSet<(WallMs, SweepId)>,
-    pub(in crate::leader) usage: Usage,
+    pub(in crate::leader) usage: FairShareUsage,
     /// The sweeps of servers that are not cancelled, each with the name of its deployment.
     pub(in crate::leader) deployments: BTreeMap<SweepId, String>,
 }
@@ -81,7 +81,7 @@ impl Agenda {
             queued_by_class: BTreeMap::new(),
             on_workers: 0,
             time_limits: BTreeSet::new(),
-            usage: Usage::new(config.short_ms),
+            usage: FairShareUsage::new(config.short_ms),
             deployments: BTreeMap::new(),
         }
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-use super::backfill::{Holder, Kept};
+use super::backfill::{ReservedSlots, SlotHolder};
 use super::fair_share::{Account, Lines, Position, Rank, size};
 use super::fill::{Fill, Need};
 use super::queues::Queue;
@@ -31,7 +31,7 @@ pub(in crate::leader) struct Keeper {
 }
 
 /// How the turn of a sweep has ended.
-enum Turn {
+enum TurnOutcome {
     /// Its trials of this size have slots, or will get them.
     Served(u64),
     /// It has taken nothing, but the next sweep in its queue might.
@@ -48,8 +48,8 @@ pub(in crate::leader) struct Round<'a> {
     pub(in crate::leader) cluster: &'a Cluster,
     /// Without kept slots.
     pub(in crate::leader) load: Load,
-    pub(in crate::leader) holders: Vec<Holder<'a>>,
-    pub(in crate::leader) kept: Vec<Kept<'a>>,
+    pub(in crate::leader) holders: Vec<SlotHolder<'a>>,
+    pub(in crate::leader) kept: Vec<ReservedSlots<'a>>,
     pub(in crate::leader) proposed: BTreeSet<TrialId>,
     pub(in crate::leader) ways_left: usize,
     /// The commands that interrupt trials.
@@ -165,14 +165,14 @@ impl<'a> Round<'a> {
         let turn = self.serve(sweep, position, &mut fill);
         self.fills.insert(rank, fill);
         let size = match turn {
-            Turn::Served(size) => size,
-            Turn::Passed => 0,
+            TurnOutcome::Served(size) => size,
+            TurnOutcome::Passed => 0,
             // The next sweep may use the slots that this one stays away from.
-            Turn::Blocked if self.leader.has_own_holds(id) => {
+            TurnOutcome::Blocked if self.leader.has_own_holds(id) => {
                 self.blocked_jobs.extend((!job.1.is_empty()).then_some(job));
                 0
             }
-            Turn::Blocked => {
+            TurnOutcome::Blocked => {
                 self.blocked.insert(queue);
                 return None;
             }
@@ -186,41 +186,41 @@ impl<'a> Round<'a> {
         Some(())
     }
 
-    fn serve(&mut self, sweep: &'a Sweep, position: &Position, fill: &mut Fill<'a>) -> Turn {
+    fn serve(&mut self, sweep: &'a Sweep, position: &Position, fill: &mut Fill<'a>) -> TurnOutcome {
         let time = self.time;
         let cluster = self.cluster;
         if self.peek(fill).is_none() {
-            return Turn::Passed;
+            return TurnOutcome::Passed;
         }
         let Some(allowed) = self.members_allowed(sweep) else {
-            return Turn::Blocked;
+            return TurnOutcome::Blocked;
         };
         let load = self.load_with(|kept| self.would_delay(sweep, kept));
         let load = load.as_ref().unwrap_or(&self.load);
         let lacks_time = match self.leader.free_slots(cluster, sweep, load) {
             Ok(free) => return self.fill_slots(sweep, position, fill, free, allowed),
-            Err(_) if self.is_alone => return Turn::Blocked,
+            Err(_) if self.is_alone => return TurnOutcome::Blocked,
             Err(Skip::AllBusy { .. } | Skip::TooFew { .. }) => false,
             Err(Skip::TooLittleTime) => true,
-            Err(_) => return Turn::Blocked,
+            Err(_) => return TurnOutcome::Blocked,
         };
         while matches!(self.peek(fill), Some(Need::Soon(_))) {
             fill.skip();
         }
         if self.peek(fill).is_none() {
-            return Turn::Passed;
+            return TurnOutcome::Passed;
         }
         if !lacks_time {
             let removal = self.leader.remove_member(time, cluster, sweep);
             self.actions.extend(removal);
         }
         match self.make_room(sweep, position, fill, allowed) {
-            Some(size) => Turn::Served(size),
+            Some(size) => TurnOutcome::Served(size),
             // The trials of the next sweep may need less time.
-            None if lacks_time => Turn::Passed,
+            None if lacks_time => TurnOutcome::Passed,
             None => {
                 self.reserve(sweep, position);
-                Turn::Blocked
+                TurnOutcome::Blocked
             }
         }
     }
@@ -259,7 +259,7 @@ impl<'a> Round<'a> {
         fill: &mut Fill<'a>,
         mut free: Vec<Vec<Place>>,
         mut allowed: usize,
-    ) -> Turn {
+    ) -> TurnOutcome {
         if self.leader.may_queue(sweep) {
             // An empty slot takes two at once: one to run, and one to queue.
             let empty = free.iter().filter(|places| self.load.is_idle(places));
@@ -305,14 +305,14 @@ impl<'a> Round<'a> {
             left -= 1;
             allowed -= places.len();
             got += size(spec, places.len());
-            self.holders.push(Holder {
+            self.holders.push(SlotHolder {
                 sweep,
                 places,
                 running: None,
                 is_leaving: false,
             });
         }
-        Turn::Served(got)
+        TurnOutcome::Served(got)
     }
 
     /// Returns the keepers that others may no longer overtake.

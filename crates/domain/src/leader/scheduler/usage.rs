@@ -22,7 +22,7 @@ struct Use {
 }
 
 #[derive(Clone, Debug)]
-pub(in crate::leader) struct Usage {
+pub(in crate::leader) struct FairShareUsage {
     short_ms: u64,
     now: Now,
     uses: BTreeMap<Account, Use>,
@@ -30,9 +30,9 @@ pub(in crate::leader) struct Usage {
     short: BTreeSet<(Account, u64)>,
 }
 
-impl Usage {
-    pub(in crate::leader) fn new(short_ms: u64) -> Usage {
-        Usage {
+impl FairShareUsage {
+    pub(in crate::leader) fn new(short_ms: u64) -> FairShareUsage {
+        FairShareUsage {
             short_ms,
             now: Now::default(),
             uses: BTreeMap::new(),

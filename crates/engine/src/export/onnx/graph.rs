@@ -2,7 +2,7 @@
 
 use safetensors::SafeTensors;
 
-use super::format::{Attribute, BOOL, DOUBLE, FLOAT, Graph, INT64, Node, Tensor};
+use super::format::{Attribute, BOOL, DOUBLE, FLOAT, Graph, INT64, NodeProto, Tensor};
 
 /// Domain of the operators for encoding columns and naming classes.
 pub const ML: &str = "ai.onnx.ml";
@@ -44,7 +44,7 @@ impl<'a> Builder<'a> {
         attributes: &[Attribute],
     ) -> Name {
         let output = self.new_name();
-        self.graph.node.push(Node {
+        self.graph.node.push(NodeProto {
             input: inputs.iter().map(|&name| name.to_owned()).collect(),
             output: vec![output.clone()],
             op_type: kind.to_owned(),
@@ -56,11 +56,11 @@ impl<'a> Builder<'a> {
 
     /// Gives a value another name.
     pub fn copy_as(&mut self, value: &str, name: &str) {
-        self.graph.node.push(Node {
+        self.graph.node.push(NodeProto {
             input: vec![value.to_owned()],
             output: vec![name.to_owned()],
             op_type: "Identity".to_owned(),
-            ..Node::default()
+            ..NodeProto::default()
         });
     }
 

@@ -127,7 +127,7 @@ fn add_term<S: Simd, const R: usize, const V: usize>(
 #[test]
 fn the_bits_are_those_of_the_large_product_with_any_vectors() {
     use crate::kernels::matmul::{Matrix, offsets, product};
-    use crate::kernels::panels::Dense;
+    use crate::kernels::panels::DenseMatrix;
 
     fn check<const BY_LANES: bool>(rows: &[usize], columns: &[usize], stride: usize) {
         let line = |at: usize| {
@@ -138,7 +138,7 @@ fn the_bits_are_those_of_the_large_product_with_any_vectors() {
         let left: Vec<Line> = (0..1_000).map(line).collect();
         let right = &left[7..][..columns.len()];
         let values = bytemuck::cast_slice(&left);
-        let dense = Dense::of(bytemuck::cast_slice(right), LANES);
+        let dense = DenseMatrix::of(bytemuck::cast_slice(right), LANES);
         let expected: Vec<f32> = product(
             Matrix {
                 values,

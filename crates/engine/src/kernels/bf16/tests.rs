@@ -54,7 +54,7 @@ fn bits(values: &[f32]) -> Vec<u32> {
 /// The sums before they are rounded.
 fn sums(
     left: Matrix<'_, bf16>,
-    right: Dense<'_, bf16>,
+    right: DenseMatrix<'_, bf16>,
     add: &dyn Fn(Operands<'_, '_>),
 ) -> Vec<u32> {
     let mut sums = vec![0.0; left.rows.len() * right.width];
@@ -86,10 +86,13 @@ fn check(rows: &[usize], columns: &[usize], width: usize) {
         bits(&sum_rows(&wide, width))
     );
     for (right, wide) in [
-        (Dense::of(&right, width), Dense::of(&wide, width)),
         (
-            Dense::of_transposed(&right, depth),
-            Dense::of_transposed(&wide, depth),
+            DenseMatrix::of(&right, width),
+            DenseMatrix::of(&wide, width),
+        ),
+        (
+            DenseMatrix::of_transposed(&right, depth),
+            DenseMatrix::of_transposed(&wide, depth),
         ),
     ] {
         let expected = product(in_f32, wide, None);
@@ -137,7 +140,7 @@ fn only_the_instruction_drops_subnormal_numbers_and_none_hides_nan() {
         columns: &[0],
     };
     let half = [bf16::from_f32(0.5)];
-    let right = Dense::of(&half, 1);
+    let right = DenseMatrix::of(&half, 1);
     let [of_tiny, of_small] = [tiny, small].map(|value| value.to_f32() * 0.5);
     let check = |add: &dyn Fn(Operands<'_, '_>), drops: bool| {
         let found = sums(left, right, add);

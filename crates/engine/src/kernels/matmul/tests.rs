@@ -39,8 +39,8 @@ fn check(rows: &[usize], columns: &[usize], width: usize) {
     let stored = numbers(depth * width, 2.3);
     let bias = numbers(width, 3.7);
     for (right, strides) in [
-        (Dense::of(&stored, width), [width, 1]),
-        (Dense::of_transposed(&stored, depth), [1, depth]),
+        (DenseMatrix::of(&stored, width), [width, 1]),
+        (DenseMatrix::of_transposed(&stored, depth), [1, depth]),
     ] {
         let expected = (0..rows.len() * width).map(|at| {
             let row = at / width;

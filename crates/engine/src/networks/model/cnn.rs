@@ -29,7 +29,7 @@ pub(crate) struct CnnConfig<'a> {
 
 #[derive(Module, Debug)]
 pub(crate) struct Cnn {
-    blocks: Vec<Block>,
+    blocks: Vec<ConvBlock>,
     dense: Linear,
     #[module(skip)]
     activation: ActivationLayer,
@@ -41,7 +41,7 @@ pub(crate) struct Cnn {
 
 /// Convolution that keeps the image size, normalisation, activation, and 2x2 max pooling if both sides are at least 2.
 #[derive(Module, Debug)]
-struct Block {
+struct ConvBlock {
     conv: Conv2d,
     norm: Norm,
     #[module(skip)]
@@ -59,7 +59,7 @@ impl CnnConfig<'_> {
             let conv = Conv2dConfig::new([channels, next], [self.kernel, self.kernel])
                 .with_padding(PaddingConfig2d::Explicit(pad, pad, pad, pad));
             let fits = height >= 2 && width >= 2;
-            blocks.push(Block {
+            blocks.push(ConvBlock {
                 conv: conv.init(device),
                 norm: Norm::image(self.norm, next, device),
                 activation: ActivationLayer(self.activation),

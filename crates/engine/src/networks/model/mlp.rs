@@ -23,13 +23,13 @@ pub(crate) struct MlpConfig<'a> {
 
 #[derive(Module, Debug)]
 pub(crate) struct Mlp {
-    layers: Vec<Layer>,
+    layers: Vec<HiddenLayer>,
     output: Linear,
 }
 
 /// Dense, normalisation, activation, dropout.
 #[derive(Module, Debug)]
-struct Layer {
+struct HiddenLayer {
     dense: Linear,
     norm: Norm,
     #[module(skip)]
@@ -43,7 +43,7 @@ impl MlpConfig<'_> {
         let mut layers = Vec::with_capacity(self.hidden.len());
         for hidden in self.hidden {
             let hidden = *hidden as usize;
-            layers.push(Layer {
+            layers.push(HiddenLayer {
                 dense: LinearConfig::new(width, hidden).init(device),
                 norm: Norm::dense(self.norm, hidden, device),
                 activation: ActivationLayer(self.activation),

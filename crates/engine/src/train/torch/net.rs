@@ -28,7 +28,7 @@ pub(super) struct TorchNet {
 }
 
 /// In training, receives the batch statistics of the normalisation layers: mean, then variance of each. `None` for inference.
-type Training<'a> = Option<&'a mut Vec<Tensor>>;
+type BatchStatistics<'a> = Option<&'a mut Vec<Tensor>>;
 
 impl TorchNet {
     pub fn new(config: &TrainerConfig<'_>, layout: &Layout) -> TorchNet {
@@ -100,7 +100,12 @@ impl TorchNet {
     }
 
     /// The outputs of the model, shape `[targets, outputs]`.
-    pub fn forward(&self, input: &BatchInput, rows: usize, training: Training<'_>) -> Tensor {
+    pub fn forward(
+        &self,
+        input: &BatchInput,
+        rows: usize,
+        training: BatchStatistics<'_>,
+    ) -> Tensor {
         let rows = rows as i64;
         match (&self.model, input) {
             (ModelSpec::Transformer { .. }, BatchInput::Tokens(tokens)) => {
@@ -131,7 +136,7 @@ impl TorchNet {
     }
 
     /// Applies the normalisation of the layer or block with this path, if it has one.
-    fn norm(&self, x: Tensor, path: &str, training: &mut Training<'_>) -> Tensor {
+    fn norm(&self, x: Tensor, path: &str, training: &mut BatchStatistics<'_>) -> Tensor {
         let of_kind = |kind: &str| {
             let [gamma, beta] = ["gamma", "beta"].map(|name| format!("{path}.norm.{kind}.{name}"));
             Some((self.find(&gamma)?, self.find(&beta)?))
@@ -171,7 +176,7 @@ impl TorchNet {
         }
     }
 
-    fn mlp(&self, mut x: Tensor, mut training: Training<'_>) -> Tensor {
+    fn mlp(&self, mut x: Tensor, mut training: BatchStatistics<'_>) -> Tensor {
         if let ModelSpec::Mlp {
             hidden,
             activation,
@@ -189,7 +194,7 @@ impl TorchNet {
         self.linear(&x, "output")
     }
 
-    fn cnn(&self, mut x: Tensor, mut training: Training<'_>) -> Tensor {
+    fn cnn(&self, mut x: Tensor, mut training: BatchStatistics<'_>) -> Tensor {
         let ModelSpec::Cnn {
             channels,
             kernel,

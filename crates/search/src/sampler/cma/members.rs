@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A trial, as CMA-ES sees it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Member {
+pub(super) struct CmaMember {
     /// The drawn values: a position for each ordered axis, and an index for each category.
     pub(super) latent: Vec<f64>,
     /// Whether the run has drawn these values. Otherwise they are computed from the trial's parameters.
@@ -21,7 +21,7 @@ pub(super) struct Member {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Members {
-    trials: BTreeMap<u32, Member>,
+    trials: BTreeMap<u32, CmaMember>,
     /// The number of trials created in the whole search.
     created: u64,
 }
@@ -39,7 +39,7 @@ impl Members {
         is_drawn_by_run: bool,
         generation: u32,
     ) {
-        let member = Member {
+        let member = CmaMember {
             latent,
             is_drawn_by_run,
             generation,
@@ -72,7 +72,7 @@ impl Members {
     }
 
     /// Removes and returns the first `count` trials that are ready, in the order of their numbers.
-    pub(super) fn take(&mut self, running: usize, count: usize) -> Vec<(u32, Member)> {
+    pub(super) fn take(&mut self, running: usize, count: usize) -> Vec<(u32, CmaMember)> {
         let all = self.trials.iter();
         let ready = all.filter(|(_, member)| self.is_ready(member, running));
         let numbers: Vec<u32> = ready.map(|(number, _)| *number).take(count).collect();
@@ -89,7 +89,7 @@ impl Members {
 
     /// Whether the result of a trial can be used: the trial has ended, or a scheduler has probably paused it. A pause is assumed if the
     /// trial has a value, and at least `2 + 2 * running` trials have been created since its last report.
-    fn is_ready(&self, member: &Member, running: usize) -> bool {
+    fn is_ready(&self, member: &CmaMember, running: usize) -> bool {
         let since_report = self.created.saturating_sub(member.created_at_report);
         member.has_ended || (member.has_value && since_report >= 2 + 2 * running as u64)
     }

@@ -90,7 +90,7 @@ impl Restarts {
 
 /// The best losses of the last generations, from which follows whether a run has converged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Progress {
+pub(super) struct RecentLosses {
     /// The best loss of each of the newest generations, oldest first.
     recent: VecDeque<f64>,
     /// The best loss of the run.
@@ -99,7 +99,7 @@ pub(super) struct Progress {
     since_best: u32,
 }
 
-impl Progress {
+impl RecentLosses {
     /// Adds the best and the worst loss of a generation.
     pub(super) fn add(&mut self, best: f64, worst: f64, n: usize, size: usize) -> Trend {
         if self.best.is_none_or(|best_so_far| best < best_so_far) {
@@ -177,7 +177,7 @@ mod tests {
     /// Checks in which generation a run in 2 dimensions with these losses first stops improving, and how.
     #[track_caller]
     fn check(best: impl Fn(u32) -> f64, expected: Option<(u32, Trend)>) {
-        let mut progress = Progress::default();
+        let mut progress = RecentLosses::default();
         let trends = (0..1_000).map(|i| (i, progress.add(best(i), best(i), 2, 6)));
         let stopped = trends
             .into_iter()

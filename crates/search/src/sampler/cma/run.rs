@@ -7,8 +7,8 @@ use super::categories::Categories;
 use super::gaussian::{Gaussian, TriedPosition};
 use super::learning_rate::AdaptiveRates;
 use super::margin::{ValueRange, correct};
-use super::members::Member;
-use super::restart::{Plan, Progress, Trend};
+use super::members::CmaMember;
+use super::restart::{Plan, RecentLosses, Trend};
 use super::weights::Weights;
 use super::{Context, Layout, is_continuous, is_inactive};
 use crate::Range;
@@ -35,7 +35,7 @@ pub(super) struct Run {
     categories: Categories,
     /// Used after the run has once made no progress for a long time, which may be due to noise.
     rates: Option<AdaptiveRates>,
-    progress: Progress,
+    progress: RecentLosses,
     /// The number of trials whose results the run has used.
     pub(super) spent: u64,
     pub(super) generation: u32,
@@ -69,7 +69,7 @@ impl Run {
             gaussian,
             categories: Categories::uniform(layout.categories.iter().map(|(_, count)| *count)),
             rates: None,
-            progress: Progress::default(),
+            progress: RecentLosses::default(),
             spent: 0,
             generation: 0,
         }
@@ -122,12 +122,12 @@ impl Run {
         &mut self,
         context: &Context<'_>,
         layout: &Layout,
-        members: &[(u32, Member)],
+        members: &[(u32, CmaMember)],
     ) -> bool {
         let generation = self.generation;
         self.generation = self.generation.saturating_add(1);
         self.spent += members.len() as u64;
-        let mut ranked: Vec<(SortKey, u32, &Member)> = Vec::new();
+        let mut ranked: Vec<(SortKey, u32, &CmaMember)> = Vec::new();
         for (number, member) in members {
             if let Some(sort_key) = context.history.sort_key(context.goal, *number) {
                 ranked.push((sort_key, *number, member));
@@ -144,7 +144,7 @@ impl Run {
         // At least two results are needed to compare them, and not all may be failures.
         let has_value = ranked.first().is_some_and(|first| !first.0.has_failed());
         if ranked.len() >= 2 && has_value {
-            let ranked: Vec<(&Member, bool)> = ranked
+            let ranked: Vec<(&CmaMember, bool)> = ranked
                 .iter()
                 .map(|(_, _, member)| {
                     (
@@ -175,7 +175,7 @@ impl Run {
     }
 
     /// - `ranked`: members, best first, and whether each was drawn from the current distribution.
-    fn update(&mut self, context: &Context<'_>, layout: &Layout, ranked: &[(&Member, bool)]) {
+    fn update(&mut self, context: &Context<'_>, layout: &Layout, ranked: &[(&CmaMember, bool)]) {
         let alpha = self.alpha(context, layout, ranked.len());
         let range = |j: usize| &context.space.parameters()[layout.ordered[j]].range;
         let mut weights = Weights::new(layout.categories.len().max(1), ranked.len(), false);
@@ -204,7 +204,7 @@ impl Run {
             gaussian.limit_deviation(DEVIATION_MAX);
             weights = Weights::new(gaussian.len(), ranked.len(), false);
         }
-        let values = |(member, _): &(&Member, bool)| {
+        let values = |(member, _): &(&CmaMember, bool)| {
             let indices = layout.categories.iter();
             indices.map(|(i, _)| member.latent[*i] as usize).collect()
         };

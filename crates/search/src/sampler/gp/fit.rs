@@ -24,12 +24,12 @@ pub(super) struct KernelParameters {
 
 /// A normal prior for a logarithm.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Prior {
+pub(super) struct LogNormalPrior {
     mean: f64,
     deviation: f64,
 }
 
-impl Prior {
+impl LogNormalPrior {
     fn log(self, x: f64) -> f64 {
         let z = (x - self.mean) / self.deviation;
         -0.5 * z * z
@@ -41,26 +41,26 @@ impl Prior {
 }
 
 /// For the weight of an axis in one dimension. In d dimensions its mean is smaller by ln d.
-const WEIGHT: Prior = Prior {
+const WEIGHT: LogNormalPrior = LogNormalPrior {
     mean: 0.0,
     deviation: 2.0,
 };
 /// The values are scaled to a variance of 1.
-const SCALE: Prior = Prior {
+const SCALE: LogNormalPrior = LogNormalPrior {
     mean: 0.0,
     deviation: 1.0,
 };
-pub(super) const NOISE: Prior = Prior {
+pub(super) const NOISE: LogNormalPrior = LogNormalPrior {
     mean: -6.0,
     deviation: 2.0,
 };
 /// For labels (success or failure), where noise represents failures that do not depend on the parameters.
-pub(super) const NOISE_OF_LABELS: Prior = Prior {
+pub(super) const NOISE_OF_LABELS: LogNormalPrior = LogNormalPrior {
     mean: -1.0,
     deviation: 1.0,
 };
 /// For each of the two parameters of a warping.
-const WARPING: Prior = Prior {
+const WARPING: LogNormalPrior = LogNormalPrior {
     mean: 0.0,
     deviation: 0.5,
 };
@@ -89,7 +89,7 @@ struct FitData<'a> {
     /// The variance of each value in addition to the noise. Missing ones are 0.
     variances: &'a [f64],
     /// The prior of the noise.
-    noise: Prior,
+    noise: LogNormalPrior,
     /// The warped axes.
     warped: Vec<usize>,
 }
@@ -185,7 +185,7 @@ pub(super) fn fit(
     axes: &Axes,
     points: &[&[f64]],
     values: &[f64],
-    noise: Prior,
+    noise: LogNormalPrior,
 ) -> KernelParameters {
     fit_uncertain(axes, points, values, &[], noise)
 }
@@ -196,7 +196,7 @@ pub(super) fn fit_uncertain(
     points: &[&[f64]],
     values: &[f64],
     variances: &[f64],
-    noise: Prior,
+    noise: LogNormalPrior,
 ) -> KernelParameters {
     let plain = FitData {
         axes,
@@ -248,11 +248,11 @@ fn maximise_posterior(data: &FitData<'_>, values: &[f64], from: Option<&[f64]>) 
 }
 
 /// The priors of all parameters: the weights of the axes, the scale, the noise, and the warpings.
-fn priors(data: &FitData<'_>) -> Vec<Prior> {
+fn priors(data: &FitData<'_>) -> Vec<LogNormalPrior> {
     let dimensions = data.axes.len();
     let warped = data.warped.len();
     let mean = WEIGHT.mean - libm::log(dimensions.max(1) as f64);
-    let mut priors = vec![Prior { mean, ..WEIGHT }; dimensions];
+    let mut priors = vec![LogNormalPrior { mean, ..WEIGHT }; dimensions];
     priors.extend([SCALE, data.noise]);
     priors.extend(vec![WARPING; 2 * warped]);
     priors
@@ -265,7 +265,7 @@ fn priors(data: &FitData<'_>) -> Vec<Prior> {
 fn posterior(
     data: &FitData<'_>,
     values: &[f64],
-    priors: &[Prior],
+    priors: &[LogNormalPrior],
     x: &[f64],
 ) -> Option<(f64, Vec<f64>)> {
     let (mut log, mut gradient) = likelihood(data, values, x)?;

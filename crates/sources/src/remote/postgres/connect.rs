@@ -13,7 +13,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config};
 
 use super::guards::{self, AUTHORITY};
-use super::settings::{self, Settings, in_home};
+use super::settings::{self, ConnectionSettings, in_home};
 use super::tls::Tls;
 use crate::remote::Remote;
 use crate::remote::address::CHECK_HOST;
@@ -77,7 +77,7 @@ fn configure(url: &str, reporter: Reporter) -> Result<(Config, ClientConfig), Er
 }
 
 /// Adds the settings of the service that the address or the environment names.
-fn add_service(settings: &mut Settings) -> Result<(), Error> {
+fn add_service(settings: &mut ConnectionSettings) -> Result<(), Error> {
     let Some(name) = settings.remove("service").or_else(|| variable("PGSERVICE")) else {
         return Ok(());
     };
@@ -93,7 +93,7 @@ fn add_service(settings: &mut Settings) -> Result<(), Error> {
     Ok(())
 }
 
-fn add_defaults(settings: &mut Settings) {
+fn add_defaults(settings: &mut ConnectionSettings) {
     let user = settings.get("user").cloned();
     let user = user.unwrap_or_else(|| whoami::username().unwrap_or_default());
     let port = settings.get("port").map_or(PORT, String::as_str);
@@ -114,7 +114,11 @@ fn add_defaults(settings: &mut Settings) {
 }
 
 /// The password in a file such as `~/.pgpass`, for the first host that has one.
-fn stored_password(settings: &Settings, file: &Path, reporter: Reporter) -> Option<String> {
+fn stored_password(
+    settings: &ConnectionSettings,
+    file: &Path,
+    reporter: Reporter,
+) -> Option<String> {
     if std::fs::metadata(file).ok()?.permissions().mode() & 0o077 != 0 {
         let file = file.display();
         reporter.note(&format!(

@@ -9,14 +9,14 @@ use bonfire_web::{Check, Trust};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, SupportedProtocolVersion};
 
-use super::settings::{Settings, both_names, in_home};
+use super::settings::{ConnectionSettings, both_names, in_home};
 
 /// File with the server's CA certificate.
 pub const AUTHORITY: &str = "PGSSLROOTCERT";
 const VERSIONS: [&str; 4] = ["TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3"];
 
 /// Takes these settings out of `settings`, and leaves an `sslmode` that the library knows.
-pub fn apply(settings: &mut Settings) -> Result<ClientConfig, Error> {
+pub fn apply(settings: &mut ConnectionSettings) -> Result<ClientConfig, Error> {
     // With `hostaddr`, the host is only a name.
     let is_socket = |host: &str| host.starts_with('/') && !settings.contains_key("hostaddr");
     let sockets: Vec<bool> = settings["host"].split(',').map(is_socket).collect();
@@ -56,13 +56,17 @@ pub fn apply(settings: &mut Settings) -> Result<ClientConfig, Error> {
 }
 
 /// The file that a setting names, or else the usual one if it exists.
-fn file(settings: &mut Settings, key: &str, usual: &str) -> Option<PathBuf> {
+fn file(settings: &mut ConnectionSettings, key: &str, usual: &str) -> Option<PathBuf> {
     let usual = Some(in_home(".postgresql").join(usual)).filter(|file| file.is_file());
     settings.remove(key).map(PathBuf::from).or(usual)
 }
 
 /// The position of a setting's value among those that are supported.
-fn choice(settings: &mut Settings, key: &str, values: &[&str]) -> Result<Option<usize>, Error> {
+fn choice(
+    settings: &mut ConnectionSettings,
+    key: &str,
+    values: &[&str],
+) -> Result<Option<usize>, Error> {
     let Some(value) = settings.remove(key) else {
         return Ok(None);
     };
@@ -73,7 +77,7 @@ fn choice(settings: &mut Settings, key: &str, values: &[&str]) -> Result<Option<
     })
 }
 
-fn refuse_unsupported(settings: &mut Settings, has_socket: bool) -> Result<(), Error> {
+fn refuse_unsupported(settings: &mut ConnectionSettings, has_socket: bool) -> Result<(), Error> {
     let refused = |key| Error::invalid(format!("{} is not supported", both_names(key)));
     choice(settings, "gssencmode", &["disable", "prefer"])?;
     if settings.remove("requirepeer").is_some() && has_socket {
@@ -95,7 +99,10 @@ fn refuse_unsupported(settings: &mut Settings, has_socket: bool) -> Result<(), E
 }
 
 /// The `sslmode` for the library, and what is checked.
-fn mode(settings: &mut Settings, authority: Option<&Path>) -> Result<(&'static str, Check), Error> {
+fn mode(
+    settings: &mut ConnectionSettings,
+    authority: Option<&Path>,
+) -> Result<(&'static str, Check), Error> {
     let is_system = authority == Some(Path::new("system"));
     // Without a certificate to compare with, `prefer` and `require` accept any server.
     let if_known = authority.map_or(Check::Nothing, |_| Check::Issuer);
@@ -120,7 +127,9 @@ fn mode(settings: &mut Settings, authority: Option<&Path>) -> Result<(&'static s
     }
 }
 
-fn versions(settings: &mut Settings) -> Result<Vec<&'static SupportedProtocolVersion>, Error> {
+fn versions(
+    settings: &mut ConnectionSettings,
+) -> Result<Vec<&'static SupportedProtocolVersion>, Error> {
     let min = "ssl_min_protocol_version";
     let max = "ssl_max_protocol_version";
     let first = choice(settings, min, &VERSIONS)?.unwrap_or(0);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use percent_encoding::percent_decode_str;
 
-pub type Settings = BTreeMap<String, String>;
+pub type ConnectionSettings = BTreeMap<String, String>;
 
 /// Settings with the environment variables for them.
 const VARIABLES: [(&str, &str); 26] = [
@@ -50,7 +50,7 @@ pub fn in_home(file: &str) -> PathBuf {
 }
 
 /// The settings in `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?NAME=VALUE`. Each part may be missing.
-pub fn in_address(url: &str) -> Result<Settings, String> {
+pub fn in_address(url: &str) -> Result<ConnectionSettings, String> {
     let (_, rest) = url.split_once("://").unwrap_or_default();
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (rest, database) = rest.split_once('/').unwrap_or((rest, ""));
@@ -92,7 +92,7 @@ fn host_and_port(server: &str) -> (&str, &str) {
 }
 
 /// Adds the settings that are still missing from the environment.
-pub fn add_variables(settings: &mut Settings, variable: impl Fn(&str) -> Option<String>) {
+pub fn add_variables(settings: &mut ConnectionSettings, variable: impl Fn(&str) -> Option<String>) {
     for (key, name) in VARIABLES {
         if let Some(value) = variable(name) {
             settings.entry(key.to_owned()).or_insert(value);

@@ -147,10 +147,14 @@ async fn place(
     Ok(())
 }
 
-type Wanted = mpsc::Sender<(BlobRef, oneshot::Sender<PathBuf>)>;
+type ChunkRequests = mpsc::Sender<(BlobRef, oneshot::Sender<PathBuf>)>;
 
 /// Unpacks all but the large chunks that lie within one file. `chunks`: by their offsets in the archive.
-fn read_headers(chunks: &BTreeMap<u64, BlobRef>, wanted: &Wanted, into: &Path) -> io::Result<Plan> {
+fn read_headers(
+    chunks: &BTreeMap<u64, BlobRef>,
+    wanted: &ChunkRequests,
+    into: &Path,
+) -> io::Result<Plan> {
     let reader = || Reader {
         chunks,
         wanted,
@@ -222,7 +226,7 @@ fn read_headers(chunks: &BTreeMap<u64, BlobRef>, wanted: &Wanted, into: &Path) -
 /// Reads an archive from the cache, and asks for each chunk that it needs there.
 struct Reader<'a> {
     chunks: &'a BTreeMap<u64, BlobRef>,
-    wanted: &'a Wanted,
+    wanted: &'a ChunkRequests,
     position: u64,
     open: Option<(BlobRef, File)>,
 }

@@ -8,14 +8,14 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_store::free_bytes;
 
-use super::{Cache, Pin, State, size_of_entry};
+use super::{Cache, CacheState, Pin, size_of_entry};
 
 /// The bytes that rows may use of those that are available on a disk. The rest is left for checkpoints.
 pub fn share_for_rows(available: u64) -> u64 {
     available / 4 * 3
 }
 
-impl State {
+impl CacheState {
     fn used(&self) -> u64 {
         self.reserved + self.claimed.values().sum::<u64>()
     }

@@ -43,10 +43,10 @@ struct Map {
 
 struct Extent {
     end: u64,
-    place: Place,
+    place: PieceLocation,
 }
 
-enum Place {
+enum PieceLocation {
     Stored {
         segment: u64,
         offset: u64,
@@ -81,12 +81,12 @@ pub(super) struct Claim {
     store: Arc<Store>,
     blob: Digest,
     pub(super) range: Range<u64>,
-    place: Option<Place>,
+    place: Option<PieceLocation>,
     _downloading: watch::Sender<()>,
 }
 
 /// A part of a range that lies in one segment.
-struct Part {
+struct SegmentRange {
     segment: u64,
     offset: u64,
     /// The number of the range, and the place in the result.
@@ -130,7 +130,7 @@ impl Store {
                     start,
                     &Extent {
                         end,
-                        place: Place::Stored { segment, offset },
+                        place: PieceLocation::Stored { segment, offset },
                     },
                 )) = map.find(blob, at)
                 else {
@@ -138,7 +138,7 @@ impl Store {
                     break;
                 };
                 let end = end.min(range.end);
-                parts.push(Part {
+                parts.push(SegmentRange {
                     segment,
                     offset: offset + at - start,
                     number,
@@ -163,11 +163,12 @@ impl Store {
     }
 
     /// - `parts`: of the same segment.
-    fn read_parts(&self, parts: &[Part], into: &mut [u8]) -> io::Result<()> {
+    fn read_parts(&self, parts: &[SegmentRange], into: &mut [u8]) -> io::Result<()> {
         let path_of = |segment: &Segment| segment.path.clone();
         let path = lock(&self.map).segments.get(&parts[0].segment).map(path_of);
         let file = File::open(path.ok_or(io::ErrorKind::NotFound)?)?;
-        let read = |part: &Part| file.read_exact_at(&mut into[part.target.clone()], part.offset);
+        let read =
+            |part: &SegmentRange| file.read_exact_at(&mut into[part.target.clone()], part.offset);
         parts.iter().try_for_each(read)
     }
 
@@ -176,8 +177,7 @@ impl Store {
         let Some(forgotten) = map.segments.remove(&segment) else {
             return;
         };
-        let is_in_it =
-            |place: &Place| matches!(place, Place::Stored { segment: s, .. } if *s == segment);
+        let is_in_it = |place: &PieceLocation| matches!(place, PieceLocation::Stored { segment: s, .. } if *s == segment);
         map.extents.retain(|_, extent| !is_in_it(&extent.place));
         drop(map);
         let _ = fs::remove_file(forgotten.path); // usually the cache has done that
@@ -188,14 +188,14 @@ impl Store {
         let mut map = lock(&self.map);
         if let Some((_, extent)) = map.find(blob, range.start) {
             return match &extent.place {
-                Place::Stored { .. } => Next::Read(range.start..extent.end.min(range.end)),
-                Place::Downloading(ended) => Next::Wait(ended.clone()),
+                PieceLocation::Stored { .. } => Next::Read(range.start..extent.end.min(range.end)),
+                PieceLocation::Downloading(ended) => Next::Wait(ended.clone()),
             };
         }
         let mut later = map.extents.range((blob, range.start)..(blob, range.end));
         let end = later.next().map_or(range.end, |((_, start), _)| *start);
         let (sender, ended) = watch::channel(());
-        let place = Place::Downloading(ended);
+        let place = PieceLocation::Downloading(ended);
         map.extents
             .insert((blob, range.start), Extent { end, place });
         Next::Download(Claim {
@@ -207,7 +207,7 @@ impl Store {
         })
     }
 
-    fn append(&self, blob: Digest, bytes: &[u8]) -> io::Result<Place> {
+    fn append(&self, blob: Digest, bytes: &[u8]) -> io::Result<PieceLocation> {
         let length = bytes.len() as u64;
         let mut current = lock(&self.writer);
         let is_usable = |writer: &mut Writer| {
@@ -226,7 +226,7 @@ impl Store {
         writer.file.write_all_at(bytes, offset)?;
         writer.free.start += length;
         *current = Some(writer);
-        Ok(Place::Stored { segment, offset })
+        Ok(PieceLocation::Stored { segment, offset })
     }
 
     /// - `source`: the segment is deleted with the dataset that has this blob.
@@ -308,7 +308,7 @@ impl Drop for Claim {
         let end = self.range.end;
         let mut map = lock(&self.store.map);
         // The segment may have been forgotten since the bytes were written. Then nothing would ever remove the extent.
-        let is_known = |place: &Place| matches!(place, Place::Stored { segment, .. } if map.segments.contains_key(segment));
+        let is_known = |place: &PieceLocation| matches!(place, PieceLocation::Stored { segment, .. } if map.segments.contains_key(segment));
         match self.place.take().filter(is_known) {
             Some(place) => map.extents.insert(key, Extent { end, place }),
             None => map.extents.remove(&key),

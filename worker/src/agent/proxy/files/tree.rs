@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use bonfire_data::files::{File, Index, Pack};
 
-use crate::agent::blobs::in_place::{Place, PlacedFile};
-use crate::agent::blobs::pieces::{Packs, Wanted};
+use crate::agent::blobs::in_place::{DatasetLocation, PlacedFile};
+use crate::agent::blobs::pieces::{Packs, WantedRange};
 
 /// An entry of `data.files`.
 pub struct Source {
     /// Its subfolder, which is empty if it has none. Within a [`Tree`], a subfolder ends with a slash.
     pub folder: String,
     pub index: Index,
-    pub place: Option<Arc<Place>>,
+    pub place: Option<Arc<DatasetLocation>>,
 }
 
 pub struct Tree {
@@ -124,7 +124,12 @@ impl Tree {
     /// Adds where the bytes at some positions are stored.
     ///
     /// - `piece`: contains `range`, and ends within the tree.
-    pub(super) fn locate(&self, range: Range<u64>, piece: &Range<u64>, into: &mut Vec<Wanted>) {
+    pub(super) fn locate(
+        &self,
+        range: Range<u64>,
+        piece: &Range<u64>,
+        into: &mut Vec<WantedRange>,
+    ) {
         let mut at = range.start;
         let mut next = self.runs.partition_point(|run| run.position <= at);
         while at < range.end {
@@ -132,7 +137,7 @@ impl Tree {
             let end = self.runs.get(next).map_or(self.bytes, |run| run.position);
             let in_pack =
                 |position: u64| run.offset + position.clamp(run.position, end) - run.position;
-            into.push(Wanted {
+            into.push(WantedRange {
                 pack: run.pack,
                 range: in_pack(at)..in_pack(range.end),
                 piece: in_pack(piece.start)..in_pack(piece.end),
