@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{Shutdown, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -10,7 +10,7 @@ use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_launch::variables::METRICS;
+use bonfire_launch::variables::{METRICS, Variables};
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::machine::process::details::open_files;
 use bonfire_runtime::machine::process::tree;
@@ -18,8 +18,10 @@ use bonfire_runtime::machine::sockets;
 use bonfire_runtime::protocol::attach::{CLIENT_AWAY_MAX, FromTrial, Open, Terminal};
 use nix::sys::signal::Signal;
 
-use super::console::{Client, Console};
-use super::{READ_INTERVAL, Run};
+use crate::affinity::Cores;
+use crate::console::{Client, Console};
+use crate::poll::READ_INTERVAL;
+use crate::shells::is_shell;
 
 /// The most streams of one trial at a time.
 const CLIENTS_MAX: usize = 256;
@@ -81,6 +83,50 @@ impl Clients {
         Err(io::Error::other("its client has gone"))
     }
 
+    /// Must be called regularly while the program runs.
+    pub fn serve(&mut self, target: &AttachTarget<'_>) {
+        while let Some((client, open)) = self.next(target.trial) {
+            self.served.retain(|other| other.strong_count() > 0);
+            self.served.push(Arc::downgrade(&client));
+            let own = Arc::clone(&client);
+            let served = match (open, &self.job) {
+                _ if self.served.len() > CLIENTS_MAX => Err(io::Error::other(format!(
+                    "it has {CLIENTS_MAX} connections, the maximum"
+                ))),
+                (Open::Exec(words, terminal), _) => target.exec(&words, terminal.as_ref(), own),
+                (Open::Port(port), _) => target.forward(port, own),
+                (_, Some((console, _))) if console.has_terminal() => console.serve(own),
+                _ => Err(io::Error::other("it has no terminal")),
+            };
+            if let Err(error) = served {
+                client.send(&FromTrial::Refused(error.to_string()));
+            }
+        }
+        let Clients {
+            job: Some((console, seen)),
+            hung_up,
+            ..
+        } = self
+        else {
+            return;
+        };
+        target.trial.report_progress();
+        let has_client = console.has_client();
+        if has_client {
+            *seen = Instant::now();
+        }
+        let processes = target.processes;
+        let is_over = match target.trial.requested_end() {
+            // Commands get SIGTERM and their time to save. Interactive shells ignore SIGTERM, so they are left over.
+            Some(_) => console.has_terminal() && processes().into_iter().all(is_shell),
+            // Only a terminal can be taken up again: a pipe would lack bytes.
+            None => (!has_client && !console.has_terminal()) || seen.elapsed() > CLIENT_AWAY_MAX,
+        };
+        if is_over {
+            hang_up(hung_up, &processes());
+        }
+    }
+
     /// Must be called when all processes have ended. Corrects the end of an interactive job.
     pub fn finish(
         &self,
@@ -105,55 +151,18 @@ impl Clients {
     }
 }
 
-impl Run<'_> {
-    /// Must be called regularly while the program runs.
-    pub(super) fn serve_clients(&mut self) {
-        while let Some((client, open)) = self.started.clients.next(self.trial) {
-            self.started
-                .clients
-                .served
-                .retain(|other| other.strong_count() > 0);
-            self.started.clients.served.push(Arc::downgrade(&client));
-            let own = Arc::clone(&client);
-            let clients = &self.started.clients;
-            let served = match (open, &clients.job) {
-                _ if clients.served.len() > CLIENTS_MAX => Err(io::Error::other(format!(
-                    "it has {CLIENTS_MAX} connections, the maximum"
-                ))),
-                (Open::Exec(words, terminal), _) => self.exec(&words, terminal.as_ref(), own),
-                (Open::Port(port), _) => self.forward(port, own),
-                (_, Some((console, _))) if console.has_terminal() => console.serve(own),
-                _ => Err(io::Error::other("it has no terminal")),
-            };
-            if let Err(error) = served {
-                client.send(&FromTrial::Refused(error.to_string()));
-            }
-        }
-        let Clients {
-            job: Some((console, seen)),
-            hung_up,
-            ..
-        } = &mut self.started.clients
-        else {
-            return;
-        };
-        self.trial.report_progress();
-        let has_client = console.has_client();
-        if has_client {
-            *seen = Instant::now();
-        }
-        let processes = || self.started.child.rest();
-        let is_over = match self.trial.requested_end() {
-            // Commands get SIGTERM and their time to save. Interactive shells ignore SIGTERM, so they are left over.
-            Some(_) => console.has_terminal() && processes().into_iter().all(super::end::is_shell),
-            // Only a terminal can be taken up again: a pipe would lack bytes.
-            None => (!has_client && !console.has_terminal()) || seen.elapsed() > CLIENT_AWAY_MAX,
-        };
-        if is_over {
-            hang_up(hung_up, &processes());
-        }
-    }
+/// The running program as its clients need it: commands get the program's surroundings, and ports must belong to its processes.
+pub struct AttachTarget<'a> {
+    pub trial: &'a Trial<'a>,
+    pub is_in_container: bool,
+    pub variables: &'a Variables,
+    pub work_folder: &'a Path,
+    pub cores: &'a Cores,
+    /// Lists the ids of the program's processes.
+    pub processes: &'a dyn Fn() -> Vec<u32>,
+}
 
+impl AttachTarget<'_> {
     fn exec(
         &self,
         words: &[String],
@@ -161,20 +170,20 @@ impl Run<'_> {
         client: Arc<Client>,
     ) -> io::Result<()> {
         let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        if self.program.image.is_some() {
+        if self.is_in_container {
             return Err(io::Error::other("trial exec cannot enter a container"));
         }
-        let mut command = self.started.variables.command(program);
+        let mut command = self.variables.command(program);
         // What this command reports or saves is not the trial's.
         command
             .args(arguments)
-            .current_dir(&self.started.folder.work)
+            .current_dir(self.work_folder)
             .env(METRICS, self.trial.begin.spool.join("ignored.jsonl"));
         command
             .env_remove("BONFIRE_OBSERVE")
             .env_remove("BONFIRE_SAVES")
             .env_remove("MLFLOW_RUN_ID");
-        self.started.cores.restrict(&mut command);
+        self.cores.restrict(&mut command);
         let (console, mut child) = Console::start(command, terminal, client)
             .map_err(|error| io::Error::other(format!("cannot start {program:?}: {error}")))?;
         let wait = move || {
@@ -199,10 +208,7 @@ impl Run<'_> {
     }
 
     fn forward(&self, port: u16, client: Arc<Client>) -> io::Result<()> {
-        let open: Vec<_> = self
-            .started
-            .child
-            .rest()
+        let open: Vec<_> = (self.processes)()
             .into_iter()
             .flat_map(open_files)
             .map(|(_, target)| target)

@@ -20,6 +20,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::pty;
 use serde::de::DeserializeOwned;
 
+use crate::poll::READ_INTERVAL;
+
 const CTRL_D: u8 = 4;
 
 pub(super) struct Client {
@@ -195,7 +197,7 @@ impl Console {
     pub fn finish(&self, status: Option<ExitStatus>, mut gives_up: impl FnMut() -> bool) {
         let is_open = || self.open_outputs.load(Ordering::Acquire) > 0;
         while is_open() && self.has_client() && !gives_up() {
-            std::thread::sleep(super::READ_INTERVAL / 5);
+            std::thread::sleep(READ_INTERVAL / 5);
         }
         let code =
             status.and_then(|status| status.code().or(status.signal().map(|signal| 128 + signal)));
@@ -206,7 +208,7 @@ impl Console {
             client.stream.shutdown(Shutdown::Both)
         });
         while self.has_client() && !gives_up() {
-            std::thread::sleep(super::READ_INTERVAL / 5);
+            std::thread::sleep(READ_INTERVAL / 5);
         }
     }
 

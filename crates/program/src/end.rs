@@ -1,7 +1,7 @@
-//! The end of a program. Every end passes [`Run::wait`], whatever its cause: the program ends or is ended, and then all that it has written
+//! The end of a program. Every end passes [`wait`], whatever its cause: the program ends or is ended, and then all that it has written
 //! is handed to the agent. No time limit applies to that second part, or to the uploads (`agent/supervisor/uploads.rs`).
 
-mod shells;
+mod failure;
 mod stop;
 mod writing;
 
@@ -13,41 +13,58 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_runtime::executor::sigterm;
-use bonfire_runtime::executor::trial::Position;
+use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::machine::process::tree;
 use bonfire_runtime::protocol::frames::ExecutorOrder;
 use nix::sys::signal::Signal;
 
-use self::shells::Shells;
-use self::stop::{Action, Facts, Stop, Value};
+use self::stop::{Action, Facts, Stop};
 use self::writing::Writing;
-use super::save::watch::{Activity, Exit};
-use super::start::child::signal_delay;
-use super::start::warn_of_lost_files;
-use super::team::{CHECK_INTERVAL, Team};
-use super::{READ_INTERVAL, Run};
+use crate::poll::READ_INTERVAL;
+use crate::save::lag::Value;
+use crate::save::watch::{Activity, Exit};
+use crate::shells::Shells;
+use crate::start::child::signal_delay;
+use crate::start::running::RunningProgram;
+use crate::start::warn_of_lost_files;
+use crate::team::{CHECK_INTERVAL, Team};
 
-pub(super) use self::shells::is_shell;
-pub(super) use self::stop::Saves;
-
-/// How long after a value a program may take to begin its checkpoint: usually, and if the value has reached `stop_at`.
-const SAVE_BEGIN: Duration = Duration::from_secs(5);
-const WINNER_SAVE_BEGIN: Duration = Duration::from_secs(30);
-/// The same for further workers, which do not see the values. It counts from the order.
+/// How long after the order to end a further worker may take to begin its checkpoint. Further workers do not see the values.
 const MEMBER_SAVE_BEGIN: Duration = Duration::from_secs(10);
 /// Time between two checks whether the children of an ended shell are gone.
 const CHILDREN_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Run<'_> {
-    /// Reads metrics until the program ends, and ends it when the attempt must end. Then stores what is left.
-    pub(super) fn wait(mut self) -> AttemptEnd {
-        let folder = &self.started.folder;
-        let copies = self.trial.begin.spool.join("copies");
-        let mut writing = Writing::new(vec![folder.private.clone(), folder.saves.clone(), copies]);
-        writing.follows_open_files = folder.is_in_place();
-        let stop = self.follow(&mut writing);
-        let (status, kernel_oom) = self.started.child.status();
-        let was_ended = || self.is_at_rung || sigterm::wait(signal_delay(&status));
+/// Follows a program until the program ends, and ends the program when the attempt must end. Then stores what is left.
+pub fn wait(running: RunningProgram<'_>) -> AttemptEnd {
+    let trial = running.trial;
+    let folder = &running.folder;
+    let copies = trial.begin.spool.join("copies");
+    let mut writing = Writing::new(vec![folder.private.clone(), folder.saves.clone(), copies]);
+    writing.follows_open_files = folder.is_in_place();
+    let supervisor = ProgramSupervisor {
+        trial,
+        running,
+        writing,
+        misses_worker: false,
+    };
+    supervisor.wait()
+}
+
+/// Takes a running program to its end.
+struct ProgramSupervisor<'a> {
+    trial: &'a Trial<'a>,
+    running: RunningProgram<'a>,
+    writing: Writing,
+    /// Whether another worker of the attempt is gone. Known once the last checkpoints are written.
+    misses_worker: bool,
+}
+
+impl ProgramSupervisor<'_> {
+    fn wait(mut self) -> AttemptEnd {
+        let stop = self.follow();
+        let (status, kernel_oom) = self.running.child.status();
+        let was_ended =
+            || self.running.reports.is_at_rung() || sigterm::wait(signal_delay(&status));
         // At a limit of memory or progress, the agent sends an order and kills the program at the same time.
         let is_killed = status
             .as_ref()
@@ -60,123 +77,91 @@ impl Run<'_> {
         };
         let mut stop = stop.or_else(|| save().map(|save| Stop::new(save, Instant::now())));
         if let Some(stop) = &mut stop {
-            self.wait_for_children(stop, &status, &mut writing);
+            self.wait_for_children(stop, &status);
         }
         let _storing = self.trial.outbox.storing();
         if let Some(text) = self
-            .started
+            .running
             .child
             .container_root()
             .and_then(warn_of_lost_files)
         {
             self.trial.outbox.warn("lost-files", &text);
         }
-        self.started.child.kill_rest();
+        self.running.child.kill_rest();
         if self.note_container_stop() {
             stop.get_or_insert_with(|| Stop::new(true, Instant::now()));
         }
-        let lines = self.started.child.finish_log();
+        let lines = self.running.child.finish_log();
         self.store_the_rest(&status, stop.as_ref());
-        self.started.child.finish_container();
-        if self.started.folder.is_in_place() && self.trial.is_reporter() {
-            self.move_out();
+        self.running.child.finish_container();
+        if self.running.folder.is_in_place() && self.trial.is_reporter() {
+            self.running.move_out();
         }
         let end = match stop {
-            Some(_) if self.is_at_rung && self.trial.requested_end().is_none() => {
+            Some(_)
+                if self.running.reports.is_at_rung() && self.trial.requested_end().is_none() =>
+            {
                 AttemptEnd::Reached
             }
             Some(stop) => AttemptEnd::on_order(stop.save),
-            None => self.decide_end(&status, kernel_oom, &lines),
+            None => failure::decide_end(
+                &self.running,
+                &status,
+                kernel_oom,
+                &lines,
+                self.misses_worker,
+            ),
         };
-        let end = self.check_folder().unwrap_or(end);
-        let end = self.started.clients.finish(self.trial, status.ok(), end);
-        self.check_end(&end);
-        self.fail_if_diverged(end)
-    }
-
-    /// Must be called for each finite value of the objective. `is_saved`: an earlier checkpoint has it.
-    pub(super) fn note_value(&mut self, at: Position, value: f64, is_saved: bool) {
-        let objective = &self.trial.spec.objective;
-        let is_reached = |stop_at| !objective.goal.better(stop_at, value);
-        // Only the time after its first value shows whether a program saves. Any program may finish what it is writing.
-        let may_save = self.is_known_to_save() || self.saves.last_value.is_none();
-        let wait = if objective.stop_at.is_some_and(is_reached) {
-            WINNER_SAVE_BEGIN
-        } else if may_save {
-            SAVE_BEGIN
-        } else {
-            Duration::ZERO
-        };
-        self.saves.last_value = Some(Value {
-            step: at.step,
-            epoch: at.epoch,
-            save_by: Instant::now() + wait,
-        });
-        let before = self.saves.reported_at.replace(Instant::now());
-        self.saves.interval = before.map_or(Duration::ZERO, |time| time.elapsed());
-        if is_saved {
-            self.saves.add_checkpoint(at.step);
-        }
-    }
-
-    /// Must be called when the program hands in a checkpoint.
-    pub(super) fn note_save(&mut self, at: Position) {
-        let is_own = |value: Value| (value.step, value.epoch) == (at.step, at.epoch);
-        if self.saves.unsaved_value().is_some_and(is_own)
-            && let Some(time) = self.saves.reported_at
-        {
-            self.saves.note_delay(time.elapsed());
-        }
-        self.saves.add_checkpoint(at.step);
-    }
-
-    fn is_known_to_save(&self) -> bool {
-        let has_continued = self.trial.begin.order.from.is_some();
-        self.checkpoints > 0 || has_continued || self.started.watched.is_some()
+        let end = failure::check_folder(&mut self.running).unwrap_or(end);
+        let end = self.running.clients.finish(self.trial, status.ok(), end);
+        let checkpoint_count = self.running.saver.checkpoint_count();
+        self.running.reports.check_end(&end, checkpoint_count);
+        self.running.reports.fail_if_diverged(end)
     }
 
     /// Returns when the program has ended, with the order to stop if it had one.
-    fn follow(&mut self, writing: &mut Writing) -> Option<Stop> {
+    fn follow(&mut self) -> Option<Stop> {
         let mut stop: Option<Stop> = None;
         let mut shells: Option<Shells> = None;
-        while !self.started.child.has_ended(self.trial) {
+        while !self.running.child.has_ended(self.trial) {
             self.note_container_stop();
-            self.serve_clients();
-            self.read_metrics(false);
-            self.save_watched(None);
+            self.running.serve_clients();
+            self.running.read_metrics(false);
+            self.running.save_watched(None);
             // It may finish what it is writing, but all further training would be lost.
             let requested = self
                 .trial
                 .requested_end()
-                .or_else(|| self.check_folder().map(|_| true));
+                .or_else(|| failure::check_folder(&mut self.running).map(|_| true));
             // Many programs evaluate first and then save. At a rung, the signal would end them before they have saved.
-            if requested.is_some() || self.is_at_rung {
-                let _ = File::create(&self.started.folder.stop);
+            if requested.is_some() || self.running.reports.is_at_rung() {
+                let _ = File::create(&self.running.folder.stop);
             }
             if sigterm::is_received() {
-                self.interrupt();
+                self.running.interrupt();
             }
-            if let Some(save) = requested.or(self.is_past_rung().then_some(true)) {
+            if let Some(save) = requested.or(self.running.is_past_rung().then_some(true)) {
                 let stop = stop.get_or_insert_with(|| self.begin_stop(save));
                 stop.save &= save;
-                if !self.is_known_to_save() {
-                    stop.await_middle_of_epoch(&self.saves);
+                if !self.running.saver.is_known_to_save() {
+                    stop.await_middle_of_epoch(self.running.saver.lag());
                 }
-                match stop.decide(&self.facts(stop, writing)) {
+                match stop.decide(&self.facts(stop)) {
                     Action::Wait => {}
                     // For programs that do not check whether the file exists.
                     Action::Terminate => {
-                        self.interrupt();
-                        shells = self.started.child.program().and_then(|program| {
-                            Shells::terminate(program, self.started.clients.has_terminal())
+                        self.running.interrupt();
+                        shells = self.running.child.program().and_then(|program| {
+                            Shells::terminate(program, self.running.clients.has_terminal())
                         });
                         if shells.is_none() {
-                            self.started.child.signal(Signal::SIGTERM);
+                            self.running.child.signal(Signal::SIGTERM);
                         }
                     }
                     Action::Kill { after } => {
                         eprintln!("it did not end within {} s and is killed", after.as_secs());
-                        self.started.child.signal(Signal::SIGKILL);
+                        self.running.child.signal(Signal::SIGKILL);
                     }
                 }
                 if let Some(is_well) = shells.as_ref().and_then(Shells::have_ended_well) {
@@ -185,7 +170,7 @@ impl Run<'_> {
                 }
                 self.trial.report_progress();
             }
-            let child = &self.started.child;
+            let child = &self.running.child;
             child.wait(self.trial, READ_INTERVAL, stop.is_some());
         }
         stop
@@ -194,100 +179,79 @@ impl Run<'_> {
     /// Returns whether somebody else has stopped the container. That counts as an order to end, or a program that then saves and exits
     /// would be complete.
     fn note_container_stop(&mut self) -> bool {
-        let is_stopped = self.started.child.is_stopped();
+        let is_stopped = self.running.child.is_stopped();
         if is_stopped {
             self.trial.inbox.push(ExecutorOrder::End { save: true });
         }
-        if self.started.child.is_signalled() {
-            self.interrupt();
+        if self.running.child.is_signalled() {
+            self.running.interrupt();
         }
         is_stopped
-    }
-
-    fn is_past_rung(&self) -> bool {
-        self.is_saved_at_rung || self.is_after_rung
     }
 
     fn begin_stop(&mut self, save: bool) -> Stop {
         let now = Instant::now();
         let mut stop = Stop::new(save, now);
-        if !save || self.is_past_rung() {
+        if !save || self.running.is_past_rung() {
             return stop;
         }
-        let mut awaited = self.saves.unsaved_value();
-        if let Some(value) = awaited.filter(|_| self.is_known_to_save()) {
-            self.saves.doubt_values_after(value.step);
-        }
+        let mut awaited = self.running.saver.begin_last_save();
         // The first process may have reached `stop_at`, and need the others for its checkpoint.
         // With `checkpoint.files` it sees their parts, and they follow it. Waiting longer would only let them save later epochs alone.
-        let follows = self.started.team.is_some() && !self.program.checkpoint_files.is_empty();
+        let follows =
+            self.running.team.is_some() && !self.running.program.checkpoint_files.is_empty();
         if !self.trial.is_reporter() && !follows && self.trial.spec.objective.stop_at.is_some() {
             awaited = Some(Value {
                 step: 0,
-                epoch: self.current_position().epoch,
+                epoch: self.running.reports.current_position().epoch,
                 save_by: now + MEMBER_SAVE_BEGIN,
             });
         }
-        stop.await_checkpoint(awaited, &self.saves);
+        stop.await_checkpoint(awaited, self.running.saver.lag());
         stop
     }
 
-    fn facts(&self, stop: &Stop, writing: &mut Writing) -> Facts {
+    fn facts(&mut self, stop: &Stop) -> Facts {
         let Activity {
             is_pending,
             is_in_background,
             last_write,
-        } = self.checkpoint_activity();
-        let is_pending = is_pending || (is_in_background && self.is_past_rung());
+        } = self.running.saver.checkpoint_activity();
+        let is_pending = is_pending || (is_in_background && self.running.is_past_rung());
         let needs_look = stop.save && (is_pending || stop.depends_on_writing());
         Facts {
             last_write: needs_look
-                .then(|| writing.last_write().max(last_write))
+                .then(|| self.writing.last_write().max(last_write))
                 .flatten(),
             now: Instant::now(),
-            epoch: self.current_position().epoch,
+            epoch: self.running.reports.current_position().epoch,
             // The checkpoint of a rung may take longer than the next epoch.
-            has_saved: if self.is_past_rung() {
-                self.is_saved_at_rung || !is_in_background
+            has_saved: if self.running.is_past_rung() {
+                self.running.saver.is_saved_at_rung() || !is_in_background
             } else {
-                stop.has_checkpoint(&self.saves)
+                stop.has_checkpoint(self.running.saver.lag())
             },
             is_pending,
-            save_delay: self.saves.delay,
-            follows_first: self.started.team.as_ref().is_some_and(Team::follows_first),
+            save_delay: self.running.saver.lag().delay,
+            follows_first: self.running.team.as_ref().is_some_and(Team::follows_first),
             has_outside_signal: self.has_outside_signal(),
         }
     }
 
     /// Whether the program has probably had SIGTERM from somebody else. A container is not in the control group of this process.
     fn has_outside_signal(&self) -> bool {
-        (sigterm::is_received() && !self.is_detached) || self.started.child.is_signalled()
-    }
-
-    /// Must be called when the program gets SIGTERM, from here or from outside.
-    fn interrupt(&mut self) {
-        self.note_signal();
-        self.started.team.iter().for_each(Team::announce_signal);
-        // At a rung, the signal only comes after the evaluation.
-        if self.trial.requested_end().is_some() {
-            self.evaluations.interrupt();
-        }
+        (sigterm::is_received() && !self.running.is_detached) || self.running.child.is_signalled()
     }
 
     /// A signal may end a launcher or a shell before its command, which may still be saving.
-    fn wait_for_children(
-        &mut self,
-        stop: &mut Stop,
-        status: &io::Result<ExitStatus>,
-        writing: &mut Writing,
-    ) {
+    fn wait_for_children(&mut self, stop: &mut Stop, status: &io::Result<ExitStatus>) {
         if stop.may_signal(Instant::now(), self.has_outside_signal()) {
-            tree::signal_topmost(&self.started.child.rest(), Signal::SIGTERM);
+            tree::signal_topmost(&self.running.child.rest(), Signal::SIGTERM);
         }
         let is_by_signal = status.as_ref().is_ok_and(|status| status.code().is_none());
-        while !self.started.child.rest().is_empty() {
+        while !self.running.child.rest().is_empty() {
             let may_save = stop.save && is_by_signal && self.trial.requested_end() != Some(false);
-            if stop.expire(&self.facts(stop, writing), may_save) {
+            if stop.expire(&self.facts(stop), may_save) {
                 return;
             }
             tree::reap();
@@ -299,7 +263,7 @@ impl Run<'_> {
     /// Reports the last values, and writes the last checkpoints. All processes of the program must have ended.
     fn store_the_rest(&mut self, status: &io::Result<ExitStatus>, stop: Option<&Stop>) {
         if sigterm::is_received() {
-            self.interrupt();
+            self.running.interrupt();
         }
         let code = status.as_ref().ok().and_then(ExitStatus::code);
         let is_signalled = sigterm::is_received() || stop.is_some_and(|stop| stop.is_signalled);
@@ -312,33 +276,34 @@ impl Run<'_> {
             _ => Exit::AfterSignal,
         };
         // For example, the agent has killed it at `limits.no_progress`.
-        if code != Some(0) && !self.is_past_rung() {
-            self.evaluations.interrupt();
+        if code != Some(0) && !self.running.is_past_rung() {
+            self.running.reports.interrupt_evaluation();
         }
         if code == Some(0) && !is_signalled {
-            self.saves.trust_values();
+            self.running.saver.trust_values();
         }
         // The last lines may contain metrics.
-        self.read_metrics(true);
-        if let Some(team) = &self.started.team {
+        self.running.read_metrics(true);
+        if let Some(team) = &self.running.team {
             team.end_program(code == Some(0), stop.is_some());
         }
         // The others may run for hours, or until this worker is lost.
         while self
-            .started
+            .running
             .team
             .as_ref()
             .is_some_and(Team::awaits_programs)
         {
-            self.save_watched(None);
+            self.running.save_watched(None);
             self.trial.report_progress();
             std::thread::sleep(CHECK_INTERVAL);
         }
-        self.save_watched(Some(exit));
-        self.report_values();
-        self.started.shards.finish();
-        if let Some(team) = self.started.team.take() {
-            self.started.shards.misses_worker |= team.leave(self.trial);
+        self.running.save_watched(Some(exit));
+        let last_step = self.running.saver.lag().last_counted_step();
+        self.running.reports.report_values(last_step);
+        self.misses_worker = self.running.saver.finish();
+        if let Some(team) = self.running.team.take() {
+            self.misses_worker |= team.leave(self.trial);
         }
     }
 }

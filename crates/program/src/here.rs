@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bonfire_launch::files::blob_of;
+use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::spool::{RIVAL, Version, stamp_of, versions_below};
 use ignore::WalkBuilder;
 use ignore::gitignore::GitignoreBuilder;
 
-use super::Run;
-use super::folder::Folder;
+use crate::folder::Folder;
 
 /// The size and the time of each file, by its path in the user's folder.
 type Matches = BTreeMap<PathBuf, (u64, i128)>;
@@ -32,7 +32,7 @@ pub(super) struct Earlier {
 impl Earlier {
     /// What the program has written into the private folder. Scripts get there by saving beside the path of `{resume}`.
     fn strays(&self, folder: &Folder) -> Versions {
-        let mut files = Versions::from_iter(versions_below(&folder.private));
+        let mut files: Versions = versions_below(&folder.private).into_iter().collect();
         files.retain(|name, version| {
             self.restored.get(name) != Some(version) && !name.starts_with(RIVAL)
         });
@@ -52,14 +52,12 @@ pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
         patterns.add_line(None, pattern).map_err(io::Error::other)?;
         // The folder may have terabytes of data, so only a pattern for any depth searches all of it. A link is followed if it is named.
         if !pattern.starts_with('!') {
-            roots.insert(
-                work.join(PathBuf::from_iter(
-                    pattern
-                        .split('/')
-                        .filter(|part| !part.is_empty())
-                        .take_while(|part| !part.contains(['*', '?', '['])),
-                )),
-            );
+            let fixed_prefix: PathBuf = pattern
+                .split('/')
+                .filter(|part| !part.is_empty())
+                .take_while(|part| !part.contains(['*', '?', '[']))
+                .collect();
+            roots.insert(work.join(fixed_prefix));
             roots.extend((!pattern.trim_end_matches('/').contains('/')).then(|| work.to_owned()));
         }
     }
@@ -90,24 +88,25 @@ pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
     Ok(files.collect())
 }
 
-impl Run<'_> {
-    /// Must be called when a program in place has ended, before its files are stored.
-    pub(super) fn move_out(&self) {
-        let folder = &self.started.folder;
-        let earlier = &self.started.earlier;
-        let outbox = &self.trial.outbox;
-        if let Some(name) = earlier.strays(folder).keys().next() {
-            let trial = &self.trial.begin.order.label;
-            outbox.warn("earlier-folder", &format!("{trial} has saved {name} beside the copy that {{resume}} named. Such files are no checkpoints, and are not in your folder: fetch them with bonfire trial artifact get {trial} . FOLDER, and give the script a fixed folder for its saves"));
-        }
-        if let Some(keep) = &self.program.keep
-            && let Err(error) = copy_kept(folder, keep, earlier)
-        {
-            outbox.warn(
-                "keep",
-                &format!("not stored, but still in your folder: {error}"),
-            );
-        }
+/// Must be called when a program in place has ended, before its files are stored.
+pub(super) fn move_out(
+    trial: &Trial<'_>,
+    keep: Option<&[String]>,
+    folder: &Folder,
+    earlier: &Earlier,
+) {
+    if let Some(name) = earlier.strays(folder).keys().next() {
+        let label = &trial.begin.order.label;
+        let text = format!(
+            "{label} has saved {name} beside the copy that {{resume}} named. Such files are no checkpoints, and are not in your folder: fetch them with bonfire trial artifact get {label} . FOLDER, and give the script a fixed folder for its saves"
+        );
+        trial.outbox.warn("earlier-folder", &text);
+    }
+    if let Some(keep) = keep
+        && let Err(error) = copy_kept(folder, keep, earlier)
+    {
+        let text = format!("not stored, but still in your folder: {error}");
+        trial.outbox.warn("keep", &text);
     }
 }
 
@@ -142,7 +141,7 @@ pub(super) fn has_same(own: &Path, restored: &Path) -> bool {
         .iter()
         .all(|(name, (_, bytes, _))| {
             let [own, restored] =
-                [own, restored].map(|top| PathBuf::from_iter(top.join(name).components()));
+                [own, restored].map(|top| top.join(name).components().collect::<PathBuf>());
             own.metadata().is_ok_and(|file| file.len() == *bytes)
                 && blob_of(&own).is_ok_and(|own| blob_of(&restored).ok() == Some(own))
         })

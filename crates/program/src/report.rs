@@ -15,6 +15,7 @@ pub mod own_epochs;
 pub mod packages;
 pub mod position;
 pub mod printed;
+pub mod reader;
 pub mod reported;
 pub mod sources;
 pub mod summary;

@@ -1,6 +1,8 @@
 //! Turns the files that a program saves into checkpoints.
 
 pub mod checkpoint;
+pub mod lag;
+pub mod saver;
 pub mod shards;
 pub mod watch;
 pub mod watched;

@@ -1,6 +1,5 @@
 //! Starts a program: prepares its files, variables, cores and container, and connects to the other workers.
 
-pub(super) mod affinity;
 pub(super) mod child;
 mod container;
 mod environment;
@@ -8,6 +7,7 @@ mod files;
 pub(super) mod group;
 mod habits;
 pub(super) mod preloader;
+pub(super) mod running;
 mod rust;
 mod torchrun;
 
@@ -19,7 +19,6 @@ use std::process::Command;
 use bonfire_domain::arguments::command_of;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{PrintedMetrics, Program, Spec, Torchrun};
-use bonfire_launch::ports::PortClaim;
 use bonfire_launch::secrets::secrets_of;
 use bonfire_launch::variables::METRICS;
 use bonfire_launch::variables::Variables;
@@ -30,52 +29,33 @@ use bonfire_runtime::machine::process::tree::kill_descendants;
 use bonfire_runtime::protocol::frames::LocalProgram;
 use nix::sys::signal::Signal;
 
-use self::affinity::Cores;
 use self::child::{Child, decide_end};
 use self::container::Launcher;
-use self::environment::Environment;
 use self::preloader::Preloader;
-use super::attach::Clients;
-use super::folder::{Folder, Origin};
-use super::report::hook::Hook;
-use super::report::printed::Printed;
-use super::report::sources::{Sources, first_printed_epoch};
-use super::save::shards::Shards;
-use super::save::watch::{self, Watcher};
-use super::save::watched::Watched;
-use super::team::link::Link;
-use super::team::machines::Machine;
-use super::team::{Phase, Team};
-use super::{READ_INTERVAL, io_failed};
+use self::running::RunningProgram;
+use crate::affinity::Cores;
+use crate::attach::Clients;
+use crate::error::io_failed;
+use crate::folder::{Folder, Origin};
+use crate::poll::READ_INTERVAL;
+use crate::report::hook::Hook;
+use crate::report::printed::Printed;
+use crate::report::reader::ReportReader;
+use crate::report::sources::{Sources, first_printed_epoch};
+use crate::save::saver::CheckpointSaver;
+use crate::save::shards::Shards;
+use crate::save::watch::{self, Watcher};
+use crate::save::watched::Watched;
+use crate::team::link::Link;
+use crate::team::machines::Machine;
+use crate::team::{Phase, Team};
 
 pub(super) use self::container::warn_of_lost_files;
 
 /// Environment variable with the address for MLflow's client.
 const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
 /// Environment variable with the path of the restored checkpoint.
-pub(super) const RESUME: &str = "BONFIRE_RESUME";
-
-/// A running program, and what it uses.
-pub(super) struct Started {
-    pub folder: Folder,
-    pub variables: Variables,
-    /// Texts that must not be shown.
-    pub secrets: Vec<String>,
-    pub child: Child,
-    pub sources: Sources,
-    pub shards: Shards,
-    /// Set if this worker saves what `checkpoint.files` names.
-    pub watched: Option<Watched>,
-    /// Set if its members share a working directory, or save what `checkpoint.files` names.
-    pub team: Option<Team>,
-    /// Keeps the environment of the program from being deleted.
-    _environment: Option<Environment>,
-    pub cores: Cores,
-    pub clients: Clients,
-    /// In place: the files from before the program.
-    pub earlier: super::here::Earlier,
-    _ports: Vec<PortClaim>,
-}
+const RESUME: &str = "BONFIRE_RESUME";
 
 struct Launch<'a> {
     trial: &'a Trial<'a>,
@@ -93,13 +73,13 @@ struct Launch<'a> {
 ///
 /// # Errors
 /// How the attempt ends if the program cannot start.
-pub(super) fn start(
-    trial: &Trial<'_>,
-    program: &Program,
+pub(super) fn start<'a>(
+    trial: &'a Trial<'a>,
+    program: &'a Program,
     sweep: &Spec,
     local: &LocalProgram,
     preloader: Option<&mut Preloader>,
-) -> Result<Started, AttemptEnd> {
+) -> Result<RunningProgram<'a>, AttemptEnd> {
     let mut launch = Launch::new(trial, program, local)?;
     let environment = launch.set_up()?;
     let image = program.image.as_deref().map(|name| launch.image(name));
@@ -168,14 +148,27 @@ pub(super) fn start(
     let hook = watched.as_ref().and_then(Watched::hook).cloned();
     let mut clients = Clients::new();
     let child = launch.spawn(command, launcher, preloader, &cores, hook, &mut clients)?;
-    Ok(Started {
+    let from = trial.begin.order.from.as_ref();
+    trial.report_started(from.map_or(0, |from| from.step));
+    trial.outbox.flush();
+    let reports = ReportReader::new(
+        trial,
+        program,
+        sweep,
+        sources,
+        launch.folder.metrics.clone(),
+    );
+    let saver = CheckpointSaver::new(trial, &launch.folder, shards, watched);
+    Ok(RunningProgram {
+        trial,
+        program,
+        is_detached: local.is_detached(),
         folder: launch.folder,
         variables: launch.variables,
         secrets: launch.secrets,
         child,
-        sources,
-        shards,
-        watched,
+        reports,
+        saver,
         team,
         _environment: environment,
         cores,

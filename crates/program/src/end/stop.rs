@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::save::lag::{Saves, Value};
+
 /// Time for a program to end before it is killed, without and with saving a checkpoint.
 const STOP_GRACE: Duration = Duration::from_secs(4);
 const SAVE_GRACE: Duration = Duration::from_secs(50);
@@ -13,63 +15,6 @@ const PENDING_MAX: Duration = Duration::from_secs(15);
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// After this time since the order, it no longer matters that the program writes.
 const WRITING_MAX: Duration = Duration::from_secs(1_800);
-
-/// A value of the objective after which the program may save.
-#[derive(Clone, Copy, Debug)]
-pub struct Value {
-    pub step: u64,
-    pub epoch: u64,
-    /// If the program has not begun to save by then, it will not, unless it has been that late before.
-    pub save_by: Instant,
-}
-
-/// How far the checkpoints of a program are behind its values.
-#[derive(Debug, Default)]
-pub struct Saves {
-    pub last_value: Option<Value>,
-    pub reported_at: Option<Instant>,
-    /// The time between the last two values.
-    pub interval: Duration,
-    /// The longest time from a value to its checkpoint.
-    pub delay: Duration,
-    count: u64,
-    /// The highest step of a checkpoint.
-    step: Option<u64>,
-    /// Values after this step have come in the time that the program got for saving. They would win without weights.
-    doubted_after: Option<u64>,
-}
-
-impl Saves {
-    pub fn add_checkpoint(&mut self, step: u64) {
-        self.count += 1;
-        self.step = self.step.max(Some(step));
-    }
-
-    pub fn note_delay(&mut self, delay: Duration) {
-        self.delay = self.delay.max(delay);
-    }
-
-    pub fn unsaved_value(&self) -> Option<Value> {
-        self.last_value.filter(|value| Some(value.step) > self.step)
-    }
-
-    pub fn doubt_values_after(&mut self, step: u64) {
-        self.doubted_after = Some(step);
-    }
-
-    /// For a program that has ended by itself.
-    pub fn trust_values(&mut self) {
-        self.doubted_after = None;
-    }
-
-    /// The highest step whose value counts so far.
-    pub fn last_counted_step(&self) -> u64 {
-        let last = self
-            .doubted_after
-            .map(|step| step.max(self.step.unwrap_or(0)));
-        last.unwrap_or(u64::MAX)
-    }
-}
 
 /// What is known about the program now.
 #[derive(Clone, Copy, Debug)]
@@ -104,7 +49,7 @@ pub struct Stop {
     pub is_signalled: bool,
     /// Whether its time to end is over.
     pub is_expired: bool,
-    /// See [`Shells::have_ended_well`](super::shells::Shells::have_ended_well).
+    /// See [`Shells::have_ended_well`](crate::shells::Shells::have_ended_well).
     pub have_commands_ended_well: bool,
     since: Instant,
     /// The time to end counts from here: from the order, or from the end of the wait for a checkpoint.
@@ -136,7 +81,7 @@ impl Stop {
 
     pub fn await_checkpoint(&mut self, value: Option<Value>, saves: &Saves) {
         self.awaited = value;
-        self.saves_before = saves.count;
+        self.saves_before = saves.checkpoint_count();
     }
 
     /// For a program without checkpoints, whose weights are only kept files. It writes them just before or just after a value, so SIGTERM
@@ -156,7 +101,8 @@ impl Stop {
 
     /// Whether the program has saved since the order. A checkpoint of an earlier evaluation than the awaited one is not enough.
     pub fn has_checkpoint(&self, saves: &Saves) -> bool {
-        saves.count > self.saves_before && saves.step >= self.awaited.map(|value| value.step)
+        saves.checkpoint_count() > self.saves_before
+            && saves.saved_step() >= self.awaited.map(|value| value.step)
     }
 
     /// Whether [`Facts::last_write`] is needed even without a pending checkpoint.
@@ -302,15 +248,16 @@ mod tests {
         let signal = |writes: u64| {
             let start = Instant::now();
             let at = |second| start + Duration::from_secs(second);
-            let saves = |epoch: u64| Saves {
-                last_value: Some(Value {
+            let saves = |epoch: u64| {
+                let mut saves = Saves::default();
+                saves.last_value = Some(Value {
                     step: epoch,
                     epoch,
                     save_by: at(epoch * 20 + 30),
-                }),
-                reported_at: Some(at(epoch * 20)),
-                interval: Duration::from_secs(20),
-                ..Saves::default()
+                });
+                saves.reported_at = Some(at(epoch * 20));
+                saves.interval = Duration::from_secs(20);
+                saves
             };
             let mut stop = Stop::new(true, start);
             stop.await_checkpoint(saves(0).last_value, &saves(0));
@@ -331,15 +278,5 @@ mod tests {
             })
         };
         assert_eq!([signal(1), signal(12)], [Some(30), Some(37)]);
-    }
-
-    #[test]
-    fn later_values_count_when_a_checkpoint_has_them() {
-        let mut saves = Saves::default();
-        saves.doubt_values_after(3);
-        saves.add_checkpoint(2);
-        assert_eq!(saves.last_counted_step(), 3);
-        saves.add_checkpoint(4);
-        assert_eq!(saves.last_counted_step(), 4);
     }
 }

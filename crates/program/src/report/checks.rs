@@ -8,19 +8,17 @@ use std::path::Path;
 
 use bonfire_domain::cluster::UNTRAINED_EPOCH;
 use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::metric::Point;
 use bonfire_domain::order::{FirstEpoch, StartOrder};
 use bonfire_domain::search::SchedulerKind;
 use bonfire_domain::spec::Spec;
 use bonfire_runtime::executor::trial::Trial;
-use bonfire_runtime::machine::clock;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 use bonfire_runtime::protocol::spool::written_files;
 
 use self::anew::Anew;
 use super::advice;
 use super::metrics::{MetricsLine, Note};
-use crate::Run;
+use super::reader::ReportReader;
 
 /// Maximum number of warnings of an attempt.
 const WARNINGS_MAX: usize = 16;
@@ -103,7 +101,7 @@ fn is_rate(name: &str) -> bool {
     words.contains(&"lr") || words.concat().contains("learningrate")
 }
 
-impl Run<'_> {
+impl ReportReader<'_> {
     /// Handles a line that does not move the program's position. Returns all others.
     pub fn check_line(&mut self, mut line: MetricsLine) -> Option<MetricsLine> {
         if let Some(note) = line.note.take() {
@@ -137,7 +135,7 @@ impl Run<'_> {
     }
 
     /// Must be called after the lines that were read together.
-    pub fn check_lines(&mut self) {
+    pub(super) fn check_lines(&mut self) {
         self.checks.anew.iter_mut().for_each(Anew::pause);
         // The first value may come before the first step.
         if self.checks.values >= 2 {
@@ -147,7 +145,7 @@ impl Run<'_> {
     }
 
     /// Must be called when the attempt has ended.
-    pub fn check_end(&mut self, end: &AttemptEnd) {
+    pub fn check_end(&mut self, end: &AttemptEnd, checkpoint_count: u64) {
         if *end != AttemptEnd::Reached || !self.trial.is_reporter() {
             return;
         }
@@ -164,7 +162,7 @@ impl Run<'_> {
         self.check_unit();
         let objective = &self.trial.spec.objective.metric;
         let is_printed = self.program.metrics.contains_key(objective);
-        if is_printed && self.checks.values == 1 && self.checkpoints >= SAVES_MIN {
+        if is_printed && self.checks.values == 1 && checkpoint_count >= SAVES_MIN {
             let text = format!(
                 "the program has saved several checkpoints, but only one value of {objective} was found in its output. So it was not stopped early, and its best checkpoint is unknown. Only the last state of a progress bar counts: print a line in each epoch, give each epoch a bar with leave=True, or use metrics: tensorboard"
             );
@@ -187,12 +185,9 @@ impl Run<'_> {
         }
     }
 
-    pub fn report_packages(&mut self, has_ended: bool) {
+    pub(super) fn report_packages(&mut self, has_ended: bool) {
         if self.trial.is_reporter()
-            && let Some(packages) = self
-                .checks
-                .packages
-                .read(&self.started.folder.metrics, has_ended)
+            && let Some(packages) = self.checks.packages.read(&self.metrics_path, has_ended)
         {
             self.trial.outbox.send(&ExecutorMessage::Imported(packages));
             self.trial.outbox.flush();
@@ -200,7 +195,7 @@ impl Run<'_> {
     }
 
     /// For a program in a search that has reported nothing.
-    pub fn advice_on_objective(&self) -> Option<String> {
+    pub(super) fn advice_on_objective(&self) -> Option<String> {
         let continued = "it has continued from a checkpoint, and may have had nothing left to train; a new sweep trains from the start";
         match self.trial.begin.order.from {
             Some(_) => Some(continued.to_owned()),
@@ -243,22 +238,13 @@ impl Run<'_> {
         for message in self.reported.add(line) {
             eprintln!("{message}");
         }
-        let time = clock::wall();
-        let point = |(key, value): &(String, f64)| Point {
-            key: key.clone(),
-            step: line.step.unwrap_or(self.position.step),
-            epoch: line.epoch.unwrap_or(self.position.epoch),
-            value: *value,
-            time,
-        };
-        if !line.metrics.is_empty() {
-            let points = line.metrics.iter().map(point).collect();
-            self.trial.report_points(points);
-        }
+        let step = line.step.unwrap_or(self.position.step);
+        let epoch = line.epoch.unwrap_or(self.position.epoch);
+        self.report_points(line, step, epoch);
     }
 
     fn check_parameters(&mut self, has_ended: bool) {
-        let unread = self.started.sources.unread.as_mut();
+        let unread = self.sources.unread.as_mut();
         if let Some(text) = unread.and_then(|unread| unread.warning(has_ended)) {
             self.warn("unused-parameter", &text);
         }

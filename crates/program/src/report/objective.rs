@@ -9,7 +9,18 @@ use bonfire_runtime::protocol::frames::ExecutorMessage;
 
 use super::evaluations::{Evaluation, Evaluations, PRINTED_WAIT};
 use super::metrics::MetricsLine;
-use crate::Run;
+use super::reader::ReportReader;
+
+/// A finite value of the objective, and how it relates to the checkpoints so far.
+#[derive(Clone, Copy)]
+pub struct ReportedValue {
+    pub at: Position,
+    pub value: f64,
+    /// The step of an earlier checkpoint that has waited for this value.
+    pub checkpoint_step: Option<u64>,
+    /// Whether a checkpoint has the weights of this value.
+    pub is_saved: bool,
+}
 
 /// For a new attempt. Values that a program logs are meant as results, so only printed ones wait.
 pub fn evaluations(trial: &Trial<'_>, program: &Program) -> Evaluations {
@@ -22,9 +33,37 @@ pub fn evaluations(trial: &Trial<'_>, program: &Program) -> Evaluations {
     Evaluations::new(from_step, trial.id().attempt.without_member().0 > 1, wait)
 }
 
-impl Run<'_> {
-    /// Handles the objective in a line. `value`: `None` if it is not finite.
-    pub fn add_value(&mut self, line: &MetricsLine, at: Position, value: Option<f64>) {
+impl ReportReader<'_> {
+    /// Handles the objective, if a line has it. The position must already be that of the line.
+    pub(super) fn add_objective(&mut self, line: &MetricsLine) -> Option<ReportedValue> {
+        let metric = &self.trial.spec.objective.metric;
+        let at = self.current_position();
+        let Some(&(_, value)) = line.metrics.iter().find(|(name, _)| name == metric) else {
+            if line.not_finite.contains(metric) {
+                self.objective_values.diverged_at = Some(at.step);
+                self.add_value(line, at, None);
+            }
+            return None;
+        };
+        let checkpoint_step = self.objective_values.report(at.step, line.epoch, value);
+        let until = self.trial.begin.order.target_epoch;
+        // The program need not evaluate exactly at the rung.
+        self.is_after_rung |= self.is_at_rung && at.epoch > until;
+        self.is_at_rung |= self.trial.ends_at_rung() && at.epoch >= until;
+        // Trials are compared by their values at the rung.
+        if !self.is_after_rung {
+            self.add_value(line, at, Some(value));
+        }
+        Some(ReportedValue {
+            at,
+            value,
+            checkpoint_step,
+            is_saved: checkpoint_step.is_some() || self.position.saved_step == Some(at.step),
+        })
+    }
+
+    /// `value`: `None` if the value is not finite.
+    fn add_value(&mut self, line: &MetricsLine, at: Position, value: Option<f64>) {
         let metrics = self.reported.last_values.clone().into_iter().collect();
         if self.trial.spec.replaces_values() {
             let evaluation = value.map(|value| Evaluation {
@@ -39,10 +78,37 @@ impl Run<'_> {
         }
     }
 
-    /// Reports the values that are due.
-    pub fn report_values(&mut self) {
-        let last_step = self.saves.last_counted_step();
-        let due = self.evaluations.take(Instant::now(), last_step);
+    /// Notes a checkpoint that the program has handed in, and returns the checkpoint's value if that is already known.
+    ///
+    /// `epoch`: see [`ObjectiveValues::save`](super::objective_values::ObjectiveValues::save).
+    pub fn add_checkpoint(&mut self, step: u64, epoch: Option<f64>) -> Option<f64> {
+        let value = self.objective_values.save(step, epoch);
+        value.filter(|_| !self.is_cut_short(step))
+    }
+
+    /// See [`Evaluations::is_cut_short`].
+    pub fn is_cut_short(&self, step: u64) -> bool {
+        self.evaluations.is_cut_short(step)
+    }
+
+    /// See [`Evaluations::close`].
+    pub fn close_evaluation(&mut self) {
+        self.evaluations.close();
+    }
+
+    /// See [`Evaluations::interrupt`].
+    pub fn interrupt_evaluation(&mut self) {
+        self.evaluations.interrupt();
+    }
+
+    /// See [`Evaluations::release_up_to`].
+    pub fn release_values_up_to(&mut self, step: u64) {
+        self.evaluations.release_up_to(step);
+    }
+
+    /// Reports the values that are due. Values after `last_counted_step` wait, because no checkpoint may ever have their weights.
+    pub fn report_values(&mut self, last_counted_step: u64) {
+        let due = self.evaluations.take(Instant::now(), last_counted_step);
         for note in self.evaluations.take_notes() {
             eprintln!("{} {note}", self.trial.spec.objective.metric);
         }
@@ -65,6 +131,26 @@ impl Run<'_> {
             self.trial.replace_evaluations(at, value, metrics, replaces);
         }
         self.trial.outbox.flush();
+    }
+
+    pub(super) fn lacks_objective(&self) -> bool {
+        let needs_value = self.trial.is_reporter() && !self.trial.spec.objective.metric.is_empty();
+        // If the program has continued, it may have reported the last value before.
+        let order = &self.trial.begin.order;
+        let had_value = order.from.is_some() && !order.lacks_value;
+        needs_value && self.objective_values.is_empty() && !had_value
+    }
+
+    /// Fails a trial whose program has succeeded without ever reporting the objective.
+    pub fn fail_if_without_objective(&self, end: AttemptEnd) -> AttemptEnd {
+        if end == AttemptEnd::Reached && self.lacks_objective() {
+            self.reported.end_without(
+                &self.trial.spec.objective.metric,
+                self.advice_on_objective(),
+            )
+        } else {
+            end
+        }
     }
 
     /// Fails a trial whose training has ended in NaN: the model that it leaves does not have its earlier values.

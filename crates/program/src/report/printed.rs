@@ -152,7 +152,7 @@ impl Printed {
                 self.position.insert(name.to_owned(), value_of(text));
             } else {
                 values.insert(name.to_owned(), value_of(text));
-            };
+            }
         }
         for name in self.not_finite(line) {
             values.insert(name, "NaN".into());

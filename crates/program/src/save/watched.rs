@@ -8,11 +8,12 @@ use std::time::{Duration, SystemTime};
 use bonfire_runtime::executor::trial::Position;
 
 use super::checkpoint::PendingCheckpoint;
+use super::saver::CheckpointSaver;
 use super::shards::delete;
 use super::watch::{Activity, Evaluation, Exit, Found, Place, Watcher};
-use crate::Run;
 use crate::report::hook::{Hook, now};
 use crate::report::metrics::MetricsLine;
+use crate::report::reader::ReportReader;
 
 const POSITIONS_MAX: usize = 10_000;
 
@@ -37,11 +38,6 @@ pub struct Watched {
 impl Watched {
     pub fn hook(&self) -> Option<&Hook> {
         self.watcher.hook.as_ref()
-    }
-
-    /// See [`Watcher::set_read`].
-    pub fn set_read(&self, time: Duration) {
-        self.watcher.set_read(time);
     }
 
     /// `saved_step`: that of the checkpoint from which the program continues.
@@ -72,12 +68,42 @@ fn time_of(line: &MetricsLine, metrics: &Path, hook: Option<&Hook>) -> Duration 
         .unwrap_or_default()
 }
 
-impl Run<'_> {
-    /// Must be called after a line with the objective was handled. `value`: `None` if it is not finite. Without an objective, that holds for
-    /// all lines and their first metric.
-    pub fn note_evaluation(&mut self, value: Option<f64>, line: &MetricsLine) {
-        let position = self.current_position();
-        let Some(watched) = &mut self.started.watched else {
+impl CheckpointSaver<'_> {
+    pub fn hook(&self) -> Option<&Hook> {
+        self.watched.as_ref()?.hook()
+    }
+
+    /// See [`Watcher::set_read`].
+    pub fn set_read(&self, time: Duration) {
+        if let Some(watched) = &self.watched {
+            watched.watcher.set_read(time);
+        }
+    }
+
+    /// Tells the watcher about a line, as the program has written it. `reports` must have had the line before.
+    pub fn watch_line(&mut self, line: &MetricsLine, reports: &mut ReportReader<'_>) {
+        let metric = &self.trial.spec.objective.metric;
+        let objective = line.metrics.iter().find(|(name, _)| name == metric);
+        if metric.is_empty() {
+            // Without an objective, each line counts as an evaluation of its first metric.
+            let first = line.metrics.first();
+            self.note_evaluation(first.map(|(_, value)| *value), line, reports);
+        } else if objective.is_some() || line.not_finite.contains(metric) {
+            self.note_evaluation(objective.map(|(_, value)| *value), line, reports);
+        } else if line.is_empty() {
+            self.note_move(line);
+        }
+    }
+
+    /// `value`: `None` if the value is not finite.
+    fn note_evaluation(
+        &mut self,
+        value: Option<f64>,
+        line: &MetricsLine,
+        reports: &mut ReportReader<'_>,
+    ) {
+        let position = reports.current_position();
+        let Some(watched) = &mut self.watched else {
             return;
         };
         let given = (line.epoch, line.step);
@@ -86,42 +112,42 @@ impl Run<'_> {
         watched.evaluated = Some(position);
         watched
             .positions
-            .extend((!self.is_at_rung).then_some((position.step, position)));
+            .extend((!reports.is_at_rung()).then_some((position.step, position)));
         if watched.positions.len() > POSITIONS_MAX {
             watched.positions.pop_first();
         }
         let evaluation = Evaluation {
-            time: time_of(line, &self.started.folder.metrics, watched.hook()),
+            time: time_of(line, &self.metrics_path, watched.hook()),
             may_be_late: line.may_be_late,
             position,
             value,
             is_repeat,
-            is_at_rung: self.is_at_rung,
-            is_after_rung: self.is_after_rung,
+            is_at_rung: reports.is_at_rung(),
+            is_after_rung: reports.is_after_rung(),
         };
         watched.watcher.add_evaluation(evaluation);
         if std::mem::take(&mut watched.is_value_taken) && is_repeat {
-            self.warn("checkpoint-value", REPLACED_VALUE);
+            reports.warn("checkpoint-value", REPLACED_VALUE);
         }
     }
 
     /// Must be called after the program has printed a new epoch or step without any metric.
-    pub fn note_move(&self, line: &MetricsLine) {
-        if let Some(watched) = &self.started.watched {
+    fn note_move(&self, line: &MetricsLine) {
+        if let Some(watched) = &self.watched {
             watched
                 .watcher
-                .add_move(time_of(line, &self.started.folder.metrics, watched.hook()));
+                .add_move(time_of(line, &self.metrics_path, watched.hook()));
         }
     }
 
     pub fn checkpoint_activity(&self) -> Activity {
-        let watched = self.started.watched.as_ref();
+        let watched = self.watched.as_ref();
         watched.map_or_else(Activity::default, |watched| watched.watcher.activity())
     }
 
     /// Must be called when the program gets SIGTERM, from here or from outside.
     pub fn note_signal(&mut self) {
-        if let Some(watched) = &mut self.started.watched
+        if let Some(watched) = &mut self.watched
             && !std::mem::replace(&mut watched.is_signalled, true)
         {
             watched.watcher.interrupt();
@@ -129,8 +155,8 @@ impl Run<'_> {
     }
 
     /// Saves the checkpoints that are complete. `exit`: set if the program has ended.
-    pub fn save_watched(&mut self, exit: Option<Exit>) {
-        let Some(watched) = &mut self.started.watched else {
+    pub fn save_watched(&mut self, exit: Option<Exit>, reports: &mut ReportReader<'_>) {
+        let Some(watched) = &mut self.watched else {
             return;
         };
         let watcher = &watched.watcher;
@@ -140,45 +166,49 @@ impl Run<'_> {
         }
         for found in exit.map_or_else(|| watcher.take(), |exit| watcher.finish(exit)) {
             let folder = found.copy.parent().map(Path::to_owned);
-            let Some((at, value)) = self.place(&found) else {
+            let Some((at, value)) = self.place(&found, reports) else {
                 folder.iter().for_each(|folder| delete(folder));
                 continue;
             };
-            let value = value.filter(|_| !self.evaluations.is_cut_short(at.step));
+            let value = value.filter(|_| !reports.is_cut_short(at.step));
             if let (Place::At(own), Some(_)) = (found.place, value) {
-                self.saves.note_delay(found.start.saturating_sub(own.time));
-                if let Some(watched) = &mut self.started.watched {
+                self.lag.note_delay(found.start.saturating_sub(own.time));
+                if let Some(watched) = &mut self.watched {
                     let is_newest = watched.evaluated.is_some_and(|last| last.step == at.step);
                     watched.is_value_taken = is_newest && own.time > found.start;
                 }
             }
-            self.saves.add_checkpoint(at.step);
-            self.evaluations.release_up_to(at.step);
-            self.report_values();
-            self.checkpoints += 1;
-            let mut pending = PendingCheckpoint::new(self.trial, self.checkpoints, at, value);
+            self.lag.add_checkpoint(at.step);
+            reports.release_values_up_to(at.step);
+            reports.report_values(self.lag.last_counted_step());
+            self.checkpoint_count += 1;
+            let mut pending = PendingCheckpoint::new(self.trial, self.checkpoint_count, at, value);
             pending.linked = folder.clone().map(|folder| (folder, found.versions));
-            self.started.shards.write(found.copy, folder, pending);
+            self.shards.write(found.copy, folder, pending);
         }
     }
 
     /// The position and the value of a checkpoint. `None` if it is not kept.
-    fn place(&mut self, found: &Found) -> Option<(Position, Option<f64>)> {
-        let watched = self.started.watched.as_mut()?;
+    fn place(
+        &mut self,
+        found: &Found,
+        reports: &mut ReportReader<'_>,
+    ) -> Option<(Position, Option<f64>)> {
+        let watched = self.watched.as_mut()?;
         let after = match found.place {
             // Without an objective, no value has to be at the same step, so any free one will do.
             place if self.trial.spec.objective.metric.is_empty() => {
                 let free = watched.saved_step.map_or(0, |used| used + 1);
                 let mut at = match place {
                     Place::At(at) => at.position,
-                    Place::After(_) | Place::Start => self.current_position(),
+                    Place::After(_) | Place::Start => reports.current_position(),
                 };
                 at.step = at.step.max(free);
-                self.started.watched.as_mut()?.saved_step = Some(at.step);
+                watched.saved_step = Some(at.step);
                 return Some((at, None));
             }
             // A trial that continued from a later state would skip evaluations which the scheduler has not seen.
-            Place::At(at) if at.is_after_rung || (self.is_at_rung && at.value.is_none()) => {
+            Place::At(at) if at.is_after_rung || (reports.is_at_rung() && at.value.is_none()) => {
                 return None;
             }
             Place::At(at) if Some(at.position.step) > watched.saved_step => {
@@ -189,7 +219,7 @@ impl Run<'_> {
             // The program repeats the step of its restored checkpoint. With the next step, this save would push each later one off its value.
             Place::At(at)
                 if Some(at.position.step) == watched.saved_step
-                    && self.checkpoints == 0
+                    && self.checkpoint_count == 0
                     && !found.is_last =>
             {
                 return None;
@@ -199,15 +229,15 @@ impl Run<'_> {
             // It must not take the step of the first value from the checkpoint that follows.
             Place::Start
                 if watched.saved_step.is_none()
-                    && !self.position.has_step_zero
+                    && !reports.may_report_step_zero()
                     && watched.evaluated.is_none_or(|at| at.step > 0) =>
             {
                 watched.saved_step = Some(0);
-                self.position.taken = Some(0);
+                reports.reserve_step(0);
                 let at = Position {
                     step: 0,
                     epoch: 0,
-                    ..self.current_position()
+                    ..reports.current_position()
                 };
                 return Some((at, None));
             }
@@ -216,7 +246,7 @@ impl Run<'_> {
         };
         let evaluated_step = watched.evaluated.map(|at| at.step);
         // The program has been evaluated since. The checkpoint needs a free step before the next evaluation, if need be that of the last.
-        if after != evaluated_step && (self.is_at_rung || !found.is_last) {
+        if after != evaluated_step && (reports.is_at_rung() || !found.is_last) {
             let before = *watched.positions.get(&after?)?;
             let next = watched
                 .positions
@@ -229,28 +259,16 @@ impl Run<'_> {
             watched.saved_step = Some(Some(step).filter(|step| Some(*step) > watched.saved_step)?);
             return Some((Position { step, ..before }, None));
         }
-        if self.is_at_rung {
+        if reports.is_at_rung() {
             return None;
         }
-        if let Some(used) = watched.saved_step.max(evaluated_step) {
-            self.position.step = self.position.step.max(used + 1);
-        }
-        watched.saved_step = Some(self.position.step);
-        self.position.taken = watched.saved_step;
-        Some((self.current_position(), None))
-    }
-
-    pub fn current_position(&self) -> Position {
-        let step = self.position.step;
-        Position {
-            step,
-            epoch: if self.program.by_steps {
-                step
-            } else {
-                self.position.epoch as u64
-            },
-            epoch_ends: true,
-            last: false,
-        }
+        let first_free = watched
+            .saved_step
+            .max(evaluated_step)
+            .map_or(0, |used| used + 1);
+        let step = reports.current_position().step.max(first_free);
+        watched.saved_step = Some(step);
+        reports.reserve_step(step);
+        Some((reports.current_position(), None))
     }
 }

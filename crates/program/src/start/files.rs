@@ -16,12 +16,12 @@ use serde_json::json;
 use super::environment::Environment;
 use super::preloader::Preloader;
 use super::{Launch, RESUME, group, habits, run_to_end, set};
+use crate::error::{io_failed, root_cause};
 use crate::folder::{self, Origin};
 use crate::here;
 use crate::save::watch::checkpoint_above;
 use crate::team::link::Link;
 use crate::team::machines::{Folders, Machine};
-use crate::{io_failed, root_cause};
 
 impl Launch<'_> {
     /// Runs `setup` if this worker has not done so yet.

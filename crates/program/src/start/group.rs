@@ -22,9 +22,10 @@ use bonfire_runtime::protocol::frames::MemberInfo;
 use serde_json::Value;
 
 use super::torchrun::{self, Nodes};
+use crate::error::io_failed;
+use crate::poll::READ_INTERVAL;
 use crate::team::Phase;
 use crate::team::link::Link;
-use crate::{READ_INTERVAL, io_failed};
 
 /// Longer than the leader takes to notice that a worker has died. The leader itself excuses a failure while another worker is silent.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);

@@ -25,8 +25,8 @@ use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use serde_json::json;
 
-use crate::READ_INTERVAL;
 use crate::folder::copy;
+use crate::poll::READ_INTERVAL;
 
 /// The folder among a program's files with the function and its values. Only the preloader needs it.
 const FUNCTION: &str = ".bonfire-function";

@@ -20,10 +20,11 @@ use bonfire_launch::variables::METRICS;
 use bonfire_launch::variables::is_of_network;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 
-use super::super::affinity::Cores;
 use super::super::{Launch, run_to_end};
 use super::running::Running;
-use crate::{READ_INTERVAL, io_failed};
+use crate::affinity::Cores;
+use crate::error::io_failed;
+use crate::poll::READ_INTERVAL;
 
 /// See [`Running::prepare`].
 pub type Launcher = (Running, (PipeReader, PipeWriter));

@@ -1,0 +1,141 @@
+//! A program that has started: its processes, what the start has prepared, and the parts that read its reports and save its checkpoints.
+
+use std::path::Path;
+use std::time::Duration;
+
+use bonfire_domain::spec::Program;
+use bonfire_launch::ports::PortClaim;
+use bonfire_launch::secrets::redact;
+use bonfire_launch::variables::Variables;
+use bonfire_runtime::executor::trial::Trial;
+
+use super::child::Child;
+use super::environment::Environment;
+use super::{RESUME, group};
+use crate::affinity::Cores;
+use crate::attach::{AttachTarget, Clients};
+use crate::folder::Folder;
+use crate::here::{self, Earlier};
+use crate::report::hook::now;
+use crate::report::metrics::MetricsLine;
+use crate::report::reader::ReportReader;
+use crate::save::saver::CheckpointSaver;
+use crate::save::watch::Exit;
+use crate::team::Team;
+
+/// The result of a start. Each part owns its state, and no part knows this type.
+pub struct RunningProgram<'a> {
+    pub trial: &'a Trial<'a>,
+    pub program: &'a Program,
+    /// Whether Docker or Podman has started the program, so that its processes are not descendants of the executor.
+    pub is_detached: bool,
+    pub folder: Folder,
+    pub(super) variables: Variables,
+    /// Texts that must not be shown.
+    pub(super) secrets: Vec<String>,
+    pub child: Child,
+    pub reports: ReportReader<'a>,
+    pub saver: CheckpointSaver<'a>,
+    /// Set if the members share a working directory, or save what `checkpoint.files` names.
+    pub team: Option<Team>,
+    /// Keeps the environment of the program from being deleted.
+    pub(super) _environment: Option<Environment>,
+    pub(super) cores: Cores,
+    pub clients: Clients,
+    /// For a program in place: the files from before the start.
+    pub(super) earlier: Earlier,
+    pub(super) _ports: Vec<PortClaim>,
+}
+
+impl RunningProgram<'_> {
+    /// Reads new lines, reports their metrics, and saves the checkpoints that the lines hand in.
+    pub fn read_metrics(&mut self, has_ended: bool) {
+        let began = now();
+        let lines = self.reports.read_lines(has_ended);
+        let has_lines = !lines.is_empty();
+        for line in lines {
+            match line {
+                Ok(line) => self.handle_line(line),
+                Err(problem) => self.reports.skip_invalid_line(&problem),
+            }
+        }
+        let read_until = if has_ended {
+            Duration::MAX
+        } else {
+            self.reports.read_until(began)
+        };
+        self.saver.set_read(read_until);
+        let last_step = self.saver.lag().last_counted_step();
+        self.reports.finish_read(has_lines, has_ended, last_step);
+    }
+
+    fn handle_line(&mut self, line: MetricsLine) {
+        let Some(as_written) = self.reports.check_line(line) else {
+            return;
+        };
+        let mut corrected = as_written.clone();
+        if let Some(value) = self.reports.add_line(&mut corrected) {
+            self.saver.add_value(value, self.reports.is_at_rung());
+        }
+        self.saver.save_reported(&corrected, &mut self.reports);
+        self.saver.watch_line(&as_written, &mut self.reports);
+    }
+
+    /// See [`CheckpointSaver::save_watched`].
+    pub fn save_watched(&mut self, exit: Option<Exit>) {
+        self.saver.save_watched(exit, &mut self.reports);
+    }
+
+    /// Whether the program has nothing more to do for its rung: the program has saved there, or has trained on.
+    pub fn is_past_rung(&self) -> bool {
+        self.saver.is_saved_at_rung() || self.reports.is_after_rung()
+    }
+
+    /// Must be called regularly while the program runs.
+    pub fn serve_clients(&mut self) {
+        self.clients.serve(&AttachTarget {
+            trial: self.trial,
+            is_in_container: self.program.image.is_some(),
+            variables: &self.variables,
+            work_folder: &self.folder.work,
+            cores: &self.cores,
+            processes: &|| self.child.rest(),
+        });
+    }
+
+    /// Must be called when the program gets SIGTERM, from the executor or from outside.
+    pub fn interrupt(&mut self) {
+        self.saver.note_signal();
+        self.team.iter().for_each(Team::announce_signal);
+        // At a rung, the signal only comes after the evaluation.
+        if self.trial.requested_end().is_some() {
+            self.reports.interrupt_evaluation();
+        }
+    }
+
+    /// See [`here::move_out`].
+    pub fn move_out(&self) {
+        here::move_out(
+            self.trial,
+            self.program.keep.as_deref(),
+            &self.folder,
+            &self.earlier,
+        );
+    }
+
+    pub fn has_variable(&self, name: &str) -> bool {
+        self.variables.0.contains_key(name)
+    }
+
+    /// The path of the checkpoint from which the program continues.
+    pub fn restored_path(&self) -> Option<&Path> {
+        self.trial.begin.resume.as_ref()?;
+        self.variables.0.get(RESUME).map(Path::new)
+    }
+
+    /// The error that PyTorch has recorded for a failed process, without secrets.
+    pub fn recorded_error(&self) -> Option<String> {
+        let error = group::recorded_error(&self.folder.error)?;
+        Some(redact(&error, &self.secrets))
+    }
+}
