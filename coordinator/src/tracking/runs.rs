@@ -2,6 +2,8 @@
 //!
 //! Changes that arrive together are committed together. They are acknowledged when they are stored.
 
+mod writer;
+
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +17,7 @@ use rusqlite::Connection;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
+use self::writer::RunsWriter;
 use super::owners;
 use crate::access::caller::{calling_run, submitter};
 use crate::app::App;
@@ -25,14 +28,12 @@ pub(crate) const DATABASE: &str = "runs.db";
 pub(crate) const FILES: &str = "files";
 /// Maximum number of changes in the queue of the writing thread, and in one transaction.
 const WRITES_MAX: usize = 1_024;
-/// Time before logged changes are written again after a failure.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Creates a table with the index of the last log entry that the database has. Only used with several coordinators.
 const CREATE_STORED: &str = "CREATE TABLE IF NOT EXISTS stored (entry INTEGER NOT NULL)";
 
 type WriteReply = oneshot::Sender<Result<WriteResult, RunsError>>;
 
-/// Jobs of the writing thread.
+/// Requests to the writing thread.
 enum WriterRequest {
     Write {
         write: Box<Write>,
@@ -300,143 +301,6 @@ pub(crate) fn open_with_changes(
         .commit(&writes)
         .map_err(|e| StartError::Runs(e.into()))?;
     Ok(writer.connection)
-}
-
-/// State of the writing thread.
-struct RunsWriter {
-    connection: Connection,
-    path: PathBuf,
-    stored: watch::Sender<u64>,
-}
-
-impl RunsWriter {
-    /// Handles jobs until the queue is closed.
-    fn run(mut self, mut queue: mpsc::Receiver<WriterRequest>) {
-        while let Some(first) = queue.blocking_recv() {
-            let mut writes = Vec::new();
-            let mut replies = Vec::new();
-            let mut job = Some(first);
-            while let Some(WriterRequest::Write {
-                write,
-                index,
-                reply,
-            }) = job
-            {
-                writes.push((*write, index));
-                replies.push(reply);
-                job = if writes.len() < WRITES_MAX {
-                    queue.try_recv().ok()
-                } else {
-                    None
-                };
-            }
-            self.write(&writes, replies);
-            if let Some(WriterRequest::Replace { with, reply }) = job {
-                let _ = reply.send(self.replace(&with));
-            }
-        }
-    }
-
-    /// Makes several changes, and answers their callers.
-    fn write(&mut self, writes: &[(Write, Option<u64>)], replies: Vec<Option<WriteReply>>) {
-        if writes.is_empty() {
-            return;
-        }
-        let is_replicated = writes.iter().any(|(_, index)| index.is_some());
-        let results = loop {
-            match self.commit(writes) {
-                // Logged changes must not be lost.
-                Err(error) if is_replicated => {
-                    tracing::error!(%error, "cannot write to the database of runs; trying again");
-                    std::thread::sleep(RETRY_PAUSE);
-                }
-                results => break results,
-            }
-        };
-        match results {
-            Ok(results) => {
-                for (result, reply) in results.into_iter().zip(replies) {
-                    // The caller may have stopped waiting.
-                    let _ = reply.map(|reply| reply.send(result));
-                }
-            }
-            Err(error) => {
-                tracing::error!(%error, "cannot write to the database of runs");
-                for reply in replies.into_iter().flatten() {
-                    let _ = reply.send(Err(failed(error.to_string())));
-                }
-            }
-        }
-    }
-
-    /// Makes changes in one transaction, and returns the result of each.
-    fn commit(
-        &mut self,
-        writes: &[(Write, Option<u64>)],
-    ) -> rusqlite::Result<Vec<Result<WriteResult, RunsError>>> {
-        let connection = &self.connection;
-        let is_replicated = writes.iter().any(|(_, index)| index.is_some());
-        if is_replicated {
-            connection.execute_batch(CREATE_STORED)?;
-        }
-        connection.execute_batch("BEGIN IMMEDIATE")?;
-        let committed = (|| {
-            let mut last = if is_replicated {
-                last_stored(connection)?
-            } else {
-                0
-            };
-            let mut results = Vec::new();
-            for (write, index) in writes {
-                if index.is_some_and(|index| index <= last) {
-                    results.push(Ok(WriteResult::Nothing)); // after a restart, old log entries are applied again
-                    continue;
-                }
-                last = index.unwrap_or(last);
-                let result = write.clone().apply(connection);
-                // On some errors, such as a full disk, SQLite itself ends the transaction.
-                if connection.is_autocommit()
-                    && let Err(RunsError::Database(error)) = result
-                {
-                    return Err(error);
-                }
-                results.push(result);
-            }
-            if is_replicated {
-                connection.execute_batch(&format!(
-                    "DELETE FROM stored; INSERT INTO stored VALUES ({last})"
-                ))?;
-            }
-            connection.execute_batch("COMMIT")?;
-            Ok((last, results))
-        })();
-        match committed {
-            Ok((last, results)) => {
-                if is_replicated {
-                    self.stored.send_replace(last);
-                }
-                Ok(results)
-            }
-            Err(error) => {
-                // Fails if the transaction has already ended, which is harmless.
-                let _ = connection.execute_batch("ROLLBACK");
-                Err(error)
-            }
-        }
-    }
-
-    fn replace(&mut self, with: &Path) -> Result<WriteResult, RunsError> {
-        let closed = Connection::open_in_memory()?;
-        drop(std::mem::replace(&mut self.connection, closed));
-        for end in ["-wal", "-shm"] {
-            let _ = std::fs::remove_file(format!("{}{end}", self.path.display()));
-        }
-        std::fs::rename(with, &self.path).map_err(|e| failed(e.to_string()))?;
-        self.connection = bonfire_records::open(&self.path)?;
-        self.connection.execute_batch(CREATE_STORED)?;
-        self.stored.send_replace(last_stored(&self.connection)?);
-        Ok(WriteResult::Nothing)
-    }
 }
 
 /// Index of the last log entry that a database has.

@@ -1,16 +1,16 @@
 //! Tells the ledger of `blame.rs` which attempts have failed early and which run well, and decides which failures do not count.
 
+mod review;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::blame::{
-    Charge, Incident, Ledger, REMEMBERED_MS, SAME_START_MS, Site, Verdict, may_be_the_machine,
-};
+use super::blame::{Charge, Incident, Ledger, SAME_START_MS, Site, Verdict, may_be_the_machine};
 use crate::cluster::{Cluster, StopRequest, Sweep, Trial, TrialState};
 use crate::command::Command;
 use crate::fault::{AttemptEnd, Blame, EARLIER_LINES, Retry};
 use crate::hold::{Closure, HoldKind, machine_of};
 use crate::id::{AttemptId, Now, SweepId, TrialId, WallMs, WorkerId};
-use crate::leader::{Action, Leader, Pending, Time};
+use crate::leader::{Leader, Time};
 use crate::order::WorkerStatus;
 use crate::placement::CPU;
 use crate::view::HoldDocument;
@@ -23,7 +23,6 @@ const PATIENCE_MS: u64 = 300_000;
 const NEW_WORKER_PATIENCE_MS: u64 = 3_600_000;
 /// The most failures in a row that are excused without proof.
 const EXCUSES_MAX: usize = 3;
-const REVIEW_MS: u64 = 1_000;
 const ERROR_CHARS_MAX: usize = 200;
 
 /// What the leader knows about the health of workers.
@@ -50,7 +49,7 @@ impl Health {
             self.troubled.remove(&worker);
         } else {
             self.troubled.insert(worker);
-        };
+        }
         let loading = status.loading.iter();
         self.loaded
             .extend(loading.map(|one| (one.id.without_member(), time.wall)));
@@ -407,84 +406,6 @@ impl Leader {
         self.health.ledger.now = time.now;
         self.can_spare(cluster, cluster.sweep(sweep)?, &charge.site)
             .then(|| self.health.ledger.quarantine(charge, time.wall))
-    }
-
-    /// Looks for attempts that have come to run well, and ends waits and quarantines.
-    pub(in crate::leader) fn review_health(
-        &mut self,
-        time: Time,
-        cluster: &Cluster,
-    ) -> Option<Action> {
-        let health = &mut self.health;
-        health.ledger.now = time.now;
-        if time.now.since(health.reviewed) < REVIEW_MS {
-            return None;
-        }
-        health.reviewed = time.now;
-        health.loaded.retain(|id, _| cluster.current(*id).is_some());
-        if health.ledger.is_empty() {
-            return None;
-        }
-        let runs = |id| cluster.sweep(id).is_some_and(Sweep::runs_on_workers);
-        health.ledger.tidy(runs);
-        let mut commands = Vec::new();
-        for id in self.well_running(time, cluster) {
-            commands.extend(self.record_success(time, cluster, id));
-        }
-        self.review_waits(time, cluster);
-        (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
-    }
-
-    /// The attempts that run well, on workers or of trials with incidents.
-    fn well_running(&mut self, time: Time, cluster: &Cluster) -> BTreeSet<AttemptId> {
-        let workers = self.health.ledger.workers();
-        let mut found = BTreeSet::new();
-        for worker in cluster.workers() {
-            for (_, id) in worker.attempts() {
-                let ledger = &self.health.ledger;
-                if (workers.contains(&worker.id()) || ledger.of_trial(id.trial).next().is_some())
-                    && !ledger.incidents.contains_key(&id.without_member())
-                    && let Some(sweep) = cluster.sweep(id.trial.sweep)
-                    && let Some(trial) = cluster.current(id).filter(|trial| !trial.is_failing())
-                    && self.health.runs_well(time, cluster, sweep, trial)
-                {
-                    self.health.proven.insert(worker.id());
-                    found.insert(id.without_member());
-                }
-            }
-        }
-        found
-    }
-
-    /// Decides which trials still wait for another machine.
-    fn review_waits(&mut self, time: Time, cluster: &Cluster) {
-        if !self.expects_repair(cluster) {
-            let incidents = self.health.ledger.incidents.values_mut();
-            incidents.for_each(|one| one.awaits_repair = false);
-        }
-        let health = &self.health;
-        let mut decided = Vec::new();
-        for (id, one) in &health.ledger.incidents {
-            let sweep = cluster.sweep(id.trial.sweep);
-            if let Some(sweep) = sweep.filter(|_| one.is_excused && one.verdict == Verdict::Open) {
-                let works = health.works(time, sweep, one);
-                let patience_ms = if one.awaits_repair || health.ledger.is_suspect(*id, one, works)
-                {
-                    REMEMBERED_MS
-                } else if health.proven.contains(&one.site.worker) {
-                    PATIENCE_MS
-                } else {
-                    NEW_WORKER_PATIENCE_MS
-                };
-                decided.push((*id, patience_ms));
-            }
-        }
-        for (id, patience_ms) in decided {
-            if let Some(one) = self.health.ledger.incidents.get_mut(&id) {
-                one.patience_ms = patience_ms;
-                one.keeps_away = time.now.since(one.at) < patience_ms;
-            }
-        }
     }
 }
 
