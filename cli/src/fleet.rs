@@ -96,7 +96,7 @@ async fn status(global: &Global, all: bool) -> Outcome {
         print_result(&document, nodes_and_workers)?;
     } else {
         print_result(&listed, workers)?;
-    };
+    }
     if !is_json() {
         document.notices.iter().for_each(|notice| note(notice));
     }

@@ -16,14 +16,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use self::altered::conversion_note;
-use crate::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
+use crate::arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use crate::arrow::compute::{concat_batches, filter_record_batch};
 use crate::arrow::datatypes::{DataType, Field, Schema as ArrowSchema, SchemaRef};
 use crate::arrow::error::ArrowError;
 use bonfire_spec::dataset::ENCODED;
 use bonfire_spec::excerpt;
 use bonfire_spec::spec::ColumnKind;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 pub(crate) use self::encoded::{ImageReadOptions, file_names, find_file, is_image_struct};
 pub(crate) use self::infer::SchemaInference;
@@ -181,8 +181,7 @@ impl Schema {
                 }
                 let is_kept = |row| Some(!rows.contains_key(&row) && !images.contains_key(&row));
                 let is_kept = (0..chunk.rows).map(is_kept);
-                batch = filter_record_batch(&batch, &BooleanArray::from_iter(is_kept))
-                    .map_err(failed)?;
+                batch = filter_record_batch(&batch, &is_kept.collect()).map_err(failed)?;
             }
             batches.push(batch);
         }
@@ -235,7 +234,7 @@ fn row_as_json(columns: &[RawColumn], names: &[String], row: usize) -> String {
         _ => Value::Null,
     };
     let values = names.iter().cloned().zip(columns.iter().map(value));
-    Value::Object(Map::from_iter(values)).to_string()
+    Value::Object(values.collect()).to_string()
 }
 
 /// What the user can do about a value that does not fit.

@@ -8,7 +8,7 @@ use bonfire_spec::dataset::{Column, DatasetManifest};
 use bonfire_spec::id::Digest;
 use bonfire_spec::spec::ColumnKind;
 
-use crate::arrow::array::{ArrayRef, BooleanArray, LargeStringArray, RecordBatch, new_null_array};
+use crate::arrow::array::{ArrayRef, LargeStringArray, RecordBatch, new_null_array};
 use crate::arrow::compute::filter_record_batch;
 use crate::arrow::datatypes::{DataType, Schema as ArrowSchema};
 use crate::blob::OutputDir;
@@ -52,7 +52,7 @@ pub fn combine(
         while let Some((first, block)) = blocks.next()? {
             let is_kept =
                 (first..first + block.num_rows() as u64).map(|row| !excluded.contains(&row));
-            let kept = filter_record_batch(&block, &BooleanArray::from_iter(is_kept.map(Some)));
+            let kept = filter_record_batch(&block, &is_kept.map(Some).collect());
             let kept = kept.map_err(|e| DataError::request(e.to_string()))?;
             if let Some(writer) = &mut writer {
                 let kept = writer.add_missing_columns(kept)?;

@@ -11,7 +11,7 @@ use bonfire_spec::meaning::Accepted;
 use bonfire_spec::spec::{ColumnKind, Task};
 use rayon::prelude::*;
 
-use crate::arrow::array::{Array, BooleanArray, RecordBatch};
+use crate::arrow::array::{Array, RecordBatch};
 use crate::arrow::compute::{concat_batches, filter_record_batch};
 use crate::block::Values;
 use crate::block_reader::{BlobPath, BlockReader};
@@ -129,7 +129,7 @@ impl RowSample {
         let mut parts = Vec::new();
         while let Some((first, block)) = blocks.next()? {
             let sampled = (first..first + block.num_rows() as u64).map(is_sampled);
-            let part = filter_record_batch(&block, &BooleanArray::from_iter(sampled));
+            let part = filter_record_batch(&block, &sampled.collect());
             parts.push(part.map_err(failed)?);
         }
         let all = parts

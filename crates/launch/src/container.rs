@@ -100,7 +100,7 @@ impl Container<'_> {
             command.args(["", ""]);
         } else {
             command.args([&self.image.home, &self.image.user]);
-        };
+        }
         command.args(program);
         command
     }
@@ -183,7 +183,7 @@ impl Container<'_> {
             } else {
                 // All users of the machine can read the arguments.
                 command.arg(format!("--env={name}")).env(name, value);
-            };
+            }
         }
         command.args(&engine.options);
         command.args(["--entrypoint=/bin/sh", &self.image.name]);

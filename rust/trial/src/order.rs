@@ -148,7 +148,6 @@ impl Order {
             .iter()
             .flat_map(|batch| &batch.shards[0].rows)
             .copied()
-            .into_iter()
             .collect();
         let count = batches.len();
         for (index, batch) in batches.iter_mut().enumerate() {

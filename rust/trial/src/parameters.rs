@@ -59,15 +59,13 @@ fn apply<S: Serialize + DeserializeOwned>(
         let names = parameters
             .keys()
             .filter(|name| place == "." || format!("{name}.").starts_with(&format!("{place}.")));
-        Error::new(
-            match names.cloned().into_iter().collect::<Vec<_>>().join(", ") {
-                names if names.is_empty() => format!(
-                    "the field {place} of the settings cannot pass through JSON: {}",
-                    error.inner()
-                ),
-                names => format!("parameter {names}: {}", error.inner()),
-            },
-        )
+        Error::new(match names.cloned().collect::<Vec<_>>().join(", ") {
+            names if names.is_empty() => format!(
+                "the field {place} of the settings cannot pass through JSON: {}",
+                error.inner()
+            ),
+            names => format!("parameter {names}: {}", error.inner()),
+        })
     })?;
     // serde ignores unknown fields, so only the result shows whether a parameter has arrived.
     let tree = to_tree(&settings)?;
@@ -93,7 +91,7 @@ fn check_field(tree: &Value, name: &str) -> Result<()> {
             .or_else(|| parent.get(key.parse::<usize>().ok()?));
         parent = field.ok_or_else(|| {
             let known = parent.as_object().into_iter().flat_map(Map::keys);
-            let known = known.cloned().into_iter().collect::<Vec<_>>().join(", ");
+            let known = known.cloned().collect::<Vec<_>>().join(", ");
             Error::new(format!(
                 "parameter {name}: the settings have no field {key}, only {known}"
             ))

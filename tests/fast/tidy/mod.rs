@@ -3,6 +3,7 @@
 
 mod edges;
 mod folders;
+mod habits;
 mod invariants;
 mod keys;
 mod links;

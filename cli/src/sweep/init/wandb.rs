@@ -158,7 +158,6 @@ fn command_of(
                 vec![job::escape(&word)]
             }
         })
-        .into_iter()
         .collect()
 }
 

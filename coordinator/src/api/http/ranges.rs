@@ -57,7 +57,7 @@ async fn addresses(
         let context = context.clone();
         async move { (index, sign(&context, object).await.map(String::from)) }
     });
-    let mut signed = JoinSet::from_iter(tasks).join_all().await;
+    let mut signed = tasks.collect::<JoinSet<_>>().join_all().await;
     signed.sort();
     Ok(Json(signed.into_iter().map(|(_, url)| url).collect()))
 }

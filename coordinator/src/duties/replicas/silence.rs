@@ -25,7 +25,7 @@ impl Silences {
             self.ms.remove(&attempt);
         } else {
             self.ms.insert(attempt, 0);
-        };
+        }
     }
 
     /// Must be called several times a second.

@@ -51,7 +51,7 @@ impl LeftOver {
             self.given.insert(checkpoint.to_owned());
         } else {
             self.left_out.insert(checkpoint.to_owned());
-        };
+        }
         is_given
     }
 

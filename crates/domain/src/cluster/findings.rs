@@ -133,7 +133,7 @@ impl Cluster {
                 sweep.findings.from_zero.insert(id.trial.number);
             } else {
                 sweep.findings.from_zero.remove(&id.trial.number);
-            };
+            }
         }
     }
 }

@@ -186,10 +186,10 @@ pub fn provenance(
                 .and_then(|program| program.image_digest.clone()),
         ),
     ];
-    let mut data = Facts::from_iter(
-        spec.file_sources()
-            .map(|source| (source.key(), source.text.to_owned())),
-    );
+    let mut data: Facts = spec
+        .file_sources()
+        .map(|source| (source.key(), source.text.to_owned()))
+        .collect();
     if let Some(rows) = &spec.data {
         data.insert("data.dataset".to_owned(), rows.dataset.clone());
         data.extend(

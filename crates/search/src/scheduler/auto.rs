@@ -79,7 +79,7 @@ impl Auto {
             self.training.insert(number);
         } else {
             self.training.remove(&number);
-        };
+        }
         if is_live && !was_waiting && (self.curves.observe(event).is_some() || waits) {
             self.choose(Some(number));
         }

@@ -99,7 +99,6 @@ pub fn read<M: LearnerModel>(
         .param_ids
         .into_iter()
         .zip(param_ids(learner))
-        .into_iter()
         .collect();
     learner.load_model(ModuleRecord::from_bytes(with_ids(
         &folder.join(MODEL),

@@ -63,7 +63,7 @@ impl Stream {
                 .iter()
                 .flatten()
                 .flat_map(|range| [range.start, range.end - range.start]);
-            let body: Vec<_> = numbers.flat_map(u64::to_le_bytes).into_iter().collect();
+            let body: Vec<_> = numbers.flat_map(u64::to_le_bytes).collect();
             let request = || {
                 self.agent
                     .post(format!("{}/read", self.address))

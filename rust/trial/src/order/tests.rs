@@ -42,15 +42,11 @@ fn any_workers_take_each_row_once_and_continue_anywhere() {
                 part(&(0..shards), rank, workers),
             )
         };
-        let together: Vec<_> = (0..workers)
-            .map(|rank| of_worker(rank).unwrap())
-            .into_iter()
-            .collect();
+        let together: Vec<_> = (0..workers).map(|rank| of_worker(rank).unwrap()).collect();
         for (step, expected) in rest.iter().enumerate() {
             let found: Vec<_> = together
                 .iter()
                 .flat_map(|batches| batches[step].shards.clone())
-                .into_iter()
                 .collect();
             assert_eq!(found, expected.shards, "seed {seed}");
             assert!(found.iter().all(|shard| !shard.rows.is_empty()));
@@ -65,7 +61,6 @@ fn a_worker_needs_only_its_share_of_the_pieces_and_mixes_them() {
         rows_of(batches)
             .iter()
             .map(|row| row / 40)
-            .into_iter()
             .collect::<BTreeSet<_>>()
             .len()
     };
@@ -87,7 +82,6 @@ fn each_seed_and_epoch_has_other_rows_and_random_numbers() {
     assert_eq!(
         all.iter()
             .map(|batches| rows_of(batches))
-            .into_iter()
             .collect::<BTreeSet<_>>()
             .len(),
         4
@@ -96,7 +90,6 @@ fn each_seed_and_epoch_has_other_rows_and_random_numbers() {
     assert_eq!(
         shards
             .map(|shard| shard.seed)
-            .into_iter()
             .collect::<BTreeSet<_>>()
             .len(),
         80
@@ -112,7 +105,6 @@ fn a_validation_has_each_row_once_and_no_short_last_batch() {
         let sizes: Vec<_> = batches
             .iter()
             .map(|batch| batch.shards[0].rows.len())
-            .into_iter()
             .collect();
         assert_eq!(sizes, expected);
         assert_eq!(rows_of(&batches), (0..10).collect::<Vec<_>>());

@@ -76,7 +76,7 @@ pub(super) fn keep(session: Arc<Nvml>, device: &str, is_broken: bool) {
         library.broken.insert(device.to_owned());
     } else {
         library.broken.remove(device);
-    };
+    }
     // Without `loaded`, a start has failed since this session began.
     let may_keep = library.broken.is_empty() && library.loaded.is_some();
     library.session = may_keep.then_some(session);

@@ -83,7 +83,7 @@ impl FairShareUsage {
             self.short.insert(kind_of(sweep));
         } else {
             self.short.remove(&kind_of(sweep));
-        };
+        }
         Some(())
     }
 
