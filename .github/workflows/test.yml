@@ -1,3 +1,4 @@
+# The jobs `lint` and `test` together are .ci/run. The soaks here check builds that do not fit into .ci/run.
 name: test
 
 on:
@@ -8,7 +9,22 @@ on:
 permissions:
   contents: read
 
+env:
+  CI: "true" # a test that lacks a program or a permission fails
+
 jobs:
+  lint:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/prepare
+      - run: scripts/lint.sh
+        env:
+          BONFIRE_ADVISORIES: "1"
+
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
@@ -18,15 +34,9 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
-      - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv npm
-      - uses: mamba-org/setup-micromamba@v2 # for Apptainer
-      - run: rustup component add clippy rustfmt
-      - run: cargo install --locked cargo-deny@0.19.0
-      - run: .ci/run
-        env:
-          BONFIRE_ADVISORIES: "1"
+      - uses: ./.github/actions/prepare
+      - run: scripts/test.sh --all
 
-  # The build with GPUs takes half an hour on two cores, which does not fit into .ci/run.
   gpu:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
@@ -34,10 +44,9 @@ jobs:
       image: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v4
-      - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv mesa-vulkan-drivers
+      - uses: ./.github/actions/prepare
+      - run: apt-get install --yes --no-install-recommends mesa-vulkan-drivers
       - run: scripts/soak.sh gpu-steps
-        env:
-          CI: "true"
 
   features:
     runs-on: ubuntu-24.04
@@ -46,5 +55,5 @@ jobs:
       image: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v4
-      - run: rustup component add clippy
+      - uses: ./.github/actions/prepare
       - run: scripts/soak.sh features

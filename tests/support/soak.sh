@@ -3,6 +3,7 @@ CARGO_TARGET_DIR="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 export CARGO_TARGET_DIR
 export BONFIRE_TEST_SECONDS="${BONFIRE_TEST_SECONDS:-0}" # these tests take as long as their settings say
 export NEXTEST_PROFILE=soak
+PATH="$CARGO_TARGET_DIR/programs/cargo-nextest/bin:$PATH" # where scripts/install-for-tests.sh puts nextest
 
 # Builds the binary, unless BONFIRE_BIN names one.
 use_binary() {
