@@ -12,7 +12,7 @@ from support.paths import RELEASED
 from support.python_module import GRID, script, values
 
 bonfire = python_module.bonfire
-pytestmark = pytest.mark.released(commit="b6207bfa")
+pytestmark = [pytest.mark.released(commit="b6fe9fbe"), pytest.mark.released(commit="b6207bfa")]
 
 # The digest and the pickle of this function have the names of a function, a class and an object of the module.
 TUNE = """

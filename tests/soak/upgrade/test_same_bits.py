@@ -9,7 +9,7 @@ import pytest
 from support.paths import BONFIRE, RELEASED, ROOT
 from support.tiny_networks import read_weights
 
-pytestmark = pytest.mark.released(commit="b6207bfa")
+pytestmark = [pytest.mark.released(commit="b6fe9fbe"), pytest.mark.released(commit="b6207bfa")]
 
 # The sizes fill no tile of the products, and each network has sums of more than 256 terms.
 IMAGES = {"dataset": "images.jsonl", "label": "label", "image": {"column": "image", "shape": [3, 13, 15]}, "batch": 27}
