@@ -7,17 +7,17 @@ use bonfire_domain::spec::nearest;
 use super::exception::reason_line;
 use super::tensorboard::is_event_file;
 
-/// Number of lines at the end of the output in which a traceback is looked for. Launchers print their own report after it.
+/// Number of lines at the end of the output that are searched for a traceback. Launchers print a report after the traceback.
 const TRACEBACK_LINES: usize = 200;
-/// What shells and scripts say about a variable that they need, in lower case.
-const MISSING: [&str; 3] = ["unbound variable", "not set", "environment variable"];
+/// What shells and scripts say about a missing variable, in lower case.
+const MISSING_VARIABLE_PHRASES: [&str; 3] = ["unbound variable", "not set", "environment variable"];
 /// Words in capitals that are not variables.
-const LEVELS: [&str; 4] = ["ERROR", "FATAL", "CRITICAL", "WARNING"];
+const LOG_LEVELS: [&str; 4] = ["ERROR", "FATAL", "CRITICAL", "WARNING"];
 
-/// The environment variable for lack of which a program has failed.
+/// The missing environment variable that has made a program fail.
 ///
 /// - `is_passed`: whether the program got a variable.
-/// - `is_on_worker`: whether the worker has it.
+/// - `is_on_worker`: whether the worker has a variable.
 pub fn missing_variable(
     output: &[String],
     is_passed: impl Fn(&str) -> bool,
@@ -34,12 +34,14 @@ pub fn missing_variable(
         return Some(name);
     }
     let last = &output[reason_line(output)?];
-    let says_so = MISSING.iter().any(|t| last.to_lowercase().contains(t));
+    let says_so = MISSING_VARIABLE_PHRASES
+        .iter()
+        .any(|t| last.to_lowercase().contains(t));
     let words = last.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let names = words.filter(|word| {
         let is_capitals = word.starts_with(|c: char| c.is_ascii_uppercase())
             && !word.contains(|c: char| c.is_ascii_lowercase());
-        is_capitals && word.len() > 2 && !LEVELS.contains(word) && !is_passed(word)
+        is_capitals && word.len() > 2 && !LOG_LEVELS.contains(word) && !is_passed(word)
     });
     let names = names.filter(|name| says_so || (name.contains('_') && is_on_worker(name)));
     names.max_by_key(|name| name.contains('_'))

@@ -1,17 +1,17 @@
 //! Reads the objective from progress bars, as tqdm draws them. No I/O.
 //!
-//! Usually only the last state of a line counts. But the outer one of nested bars keeps its value into the next epoch, and its line only
-//! ends when the next inner bar opens. So its value is read when it changes.
+//! Usually only the last state of a line counts. But with nested bars, the outer bar keeps a value into the next epoch, and the line only
+//! ends when the next inner bar opens. So the outer bar is read whenever the value changes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::hook::Counts;
 
-/// tqdm writes it after each state of an inner bar.
+/// tqdm writes this sequence after each state of an inner bar.
 const CURSOR_UP: &str = "\x1b[A";
 const STATE_BYTES_MAX: usize = 4_096;
-const OTHERS_MAX: usize = 64;
+const EXCLUDED_BARS_MAX: usize = 64;
 
 /// The parts of `Epoch 1:  50%|## | 4/8 [00:01<00:01, loss=0.3]`.
 struct Bar<'a> {
@@ -19,7 +19,7 @@ struct Bar<'a> {
     name: &'a str,
     count: &'a str,
     total: &'a str,
-    /// The place after each of the two brackets.
+    /// The byte offset after each of the two brackets.
     start: usize,
     end: usize,
 }
@@ -49,36 +49,43 @@ fn parse(text: &str) -> Option<Bar<'_>> {
     })
 }
 
-/// A bar's total and name. The outer one is known by its total alone, since scripts rename it. But an inner one may have the same total.
-type Key = (String, String);
+/// Identifies a bar. The total alone identifies the outer bar, since scripts rename that bar. But an inner bar may have the same total.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    total: String,
+    name: String,
+}
 
 impl Bar<'_> {
     fn key(&self) -> Key {
-        (self.total.to_owned(), self.name.to_owned())
+        Key {
+            total: self.total.to_owned(),
+            name: self.name.to_owned(),
+        }
     }
 }
 
-/// Finds the states of bars in the output.
+/// Finds the states of progress bars in the output. A state is the text of one redraw.
 #[derive(Default)]
 pub struct States {
     /// The output since the last carriage return.
     text: Vec<u8>,
-    /// Whether that has a state, which was returned.
-    pub is_passed: bool,
+    /// Whether `text` has a state that `add` has already returned.
+    pub has_returned_state: bool,
 }
 
 impl States {
-    /// Takes a piece of a line. Returns the new states, and each move of the cursor, with a carriage return at their end.
+    /// Takes a piece of a line. Returns the new states, and the moves of the cursor, each ending with a carriage return.
     pub fn add(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut found = Vec::new();
         for piece in bytes.split_inclusive(|byte| *byte == b'\r') {
-            let room = STATE_BYTES_MAX - self.text.len();
-            self.text.extend(piece.iter().take(room));
+            let free_bytes = STATE_BYTES_MAX - self.text.len();
+            self.text.extend(piece.iter().take(free_bytes));
             let text = String::from_utf8_lossy(&self.text);
-            // tqdm writes the carriage return before a state, so the next one cannot be awaited.
-            if let Some(bar) = parse(&text).filter(|_| !self.is_passed) {
+            // tqdm writes the carriage return before a state, so a state cannot wait for the next carriage return.
+            if let Some(bar) = parse(&text).filter(|_| !self.has_returned_state) {
                 found.push(format!("{}\r", &text[..bar.end]));
-                self.is_passed = true;
+                self.has_returned_state = true;
             }
             if matches!(piece.last(), Some(b'\r' | b'\n')) {
                 found.extend(text.contains(CURSOR_UP).then(|| format!("{CURSOR_UP}\r")));
@@ -93,9 +100,9 @@ pub fn is_bar(text: &str) -> bool {
     parse(text).is_some()
 }
 
-/// The text of a line before `place`, without the speed of a bar. That has other words on a slower machine: `1.1it/s` becomes `1.2s/it`.
-pub fn without_speed(line: &str, place: usize) -> String {
-    let before = &line[..place];
+/// The text of a line before `offset`, without the speed of a bar. The unit changes on a slower machine: `1.1it/s` becomes `1.2s/it`.
+pub fn without_speed(line: &str, offset: usize) -> String {
+    let before = &line[..offset];
     let speed = parse(line).and_then(|bar| line[bar.start..bar.end - 1].split(", ").nth(1));
     speed.map_or_else(|| before.to_owned(), |speed| before.replacen(speed, "", 1))
 }
@@ -118,29 +125,32 @@ struct Shown {
     since: Option<u64>,
 }
 
+/// Tells outer bars from inner bars, and decides which states of a bar count as values of the objective.
 #[derive(Default)]
 pub struct Bars {
-    /// The bar of the last state, the last one at the end of a line, and the outer one.
+    /// The bar of the last state.
     last: Option<Key>,
+    /// The last bar at the end of a line.
     ended: Option<Key>,
     outer: Option<Key>,
-    /// Inner bars, and those with a running mean.
-    others: BTreeSet<Key>,
+    /// Bars that cannot be the outer bar: inner bars, and bars with a running mean.
+    excluded: BTreeSet<Key>,
     shown: Option<Shown>,
-    /// Whether an inner bar has been drawn since the outer one's value was last taken.
+    /// Whether an inner bar has been drawn since the outer bar's value was last taken.
     has_inner: bool,
-    /// The last value that was old at the end of its line, and whether that has happened to two different ones.
+    /// The last value that was stale at the end of a line.
     old_value: Option<String>,
+    /// Whether two different values were stale.
     pub shows_old_values: bool,
-    /// How far the program was at the last state with a value, and when the bar first showed that value. `None` after the end of its line.
+    /// The program's progress at the last state with a value, and when the bar first showed that value. `None` after the line ends.
     counts: Option<(Counts, Counts)>,
-    /// Whether the outer bar has optimiser steps in the place of an inner bar.
+    /// Whether the outer bar has optimiser steps instead of an inner bar.
     has_steps: bool,
 }
 
 impl Bars {
     /// Must be called before `add_state` if the hook has seen the state. A bar counts epochs if the program makes several steps and saves
-    /// between its first two values. That only shows at the second value, so this returns the state with the first one.
+    /// between the first two values. That only shows at the second value, so this returns the state with the first value.
     pub fn add_counts(&mut self, text: &str, value: &str, counts: Counts) -> Option<String> {
         let earlier = self.counts.replace((counts, counts));
         let (last, first) = earlier?;
@@ -154,7 +164,7 @@ impl Bars {
         let is_next =
             shown.total == bar.total && bar.count.parse::<u64>().ok() == Some(shown.since? + 1);
         let is_epoch = counts.steps > first.steps + 1 && counts.writes > first.writes;
-        if !is_next || !is_epoch || self.outer.is_some() || self.others.contains(&bar.key()) {
+        if !is_next || !is_epoch || self.outer.is_some() || self.excluded.contains(&bar.key()) {
             return None;
         }
         self.outer = Some(bar.key());
@@ -163,13 +173,13 @@ impl Bars {
         Some(shown.text.clone())
     }
 
-    /// Returns the state whose metrics count now, if any. `value`: that of the objective in `text`.
+    /// Returns the state whose metrics count now, if any. `value`: the objective's value in `text`.
     pub fn add_state(&mut self, text: &str, value: Option<&str>) -> Option<String> {
         let Some(bar) = parse(text) else {
-            // The cursor has gone up. So the last bar is an inner one, and was opened below the one at the end of the line before.
+            // The cursor has gone up. So the last bar is an inner bar, opened below the bar that ended the previous line.
             let inner = self.last.take();
-            inner.into_iter().for_each(|key| self.add_other(key));
-            let ended = self.ended.take().filter(|it| !self.others.contains(it));
+            inner.into_iter().for_each(|key| self.exclude(key));
+            let ended = self.ended.take().filter(|key| !self.excluded.contains(key));
             self.outer = ended.or(self.outer.take());
             self.has_inner = true;
             return None;
@@ -179,19 +189,19 @@ impl Bars {
         let before = self
             .shown
             .take()
-            .filter(|it| it.total == bar.total || it.value == value);
+            .filter(|shown| shown.total == bar.total || shown.value == value);
         // The outer bar may get another total and keep its value, as after Lightning has continued within an epoch.
         if before
             .as_ref()
             .zip(self.outer.as_ref())
-            .is_some_and(|(before, outer)| before.total == outer.0)
-            && !self.others.contains(&bar.key())
+            .is_some_and(|(before, outer)| before.total == outer.total)
+            && !self.excluded.contains(&bar.key())
         {
             self.outer = Some(bar.key());
         }
-        let same = before.as_ref().filter(|it| it.value == value);
+        let same = before.as_ref().filter(|shown| shown.value == value);
         let is_same = same.is_some();
-        let since = same.and_then(|it| it.since);
+        let since = same.and_then(|shown| shown.since);
         self.shown = Some(Shown {
             text: text.to_owned(),
             count: bar.count.to_owned(),
@@ -201,14 +211,14 @@ impl Bars {
         });
         // A value that changes without an inner bar is a running mean.
         if before.is_some() && !is_same && !self.has_inner {
-            self.add_other(bar.key());
+            self.exclude(bar.key());
         }
         if !self.is_outer(&bar) || !self.has_inner {
             return None;
         }
         let taken = match before.filter(|_| is_same) {
             None => text.to_owned(),
-            // Two epochs may have the same value. That is only certain when the bar moves on with it.
+            // Two epochs may have the same value. That is only certain when the bar advances and keeps the value.
             Some(before) if before.count != bar.count => before.text,
             Some(_) => return None,
         };
@@ -216,7 +226,7 @@ impl Bars {
         Some(taken)
     }
 
-    /// Returns the part of a line whose metrics count: not an outer bar with a value, but a message that was printed behind it.
+    /// Returns the part of a line whose metrics count. If the line has an outer bar with a value, only the text after the bar counts.
     pub fn add_line<'a>(&mut self, text: &'a str, value: Option<Range<usize>>) -> &'a str {
         self.ended = self.last.take().or(self.ended.take());
         let since = self.shown.as_ref().and_then(|shown| shown.since);
@@ -230,7 +240,8 @@ impl Bars {
             return &text[bar.end..];
         }
         self.counts = None;
-        // A finished bar has had its value from its first half on, or a message ends the line of one that has moved on with its value.
+        // A value is stale if a finished bar has shown the value since the first half, or if a message ends the line of a bar that
+        // has advanced with the same value.
         let is_old =
             |(since, count)| 2 * since < count || (since < count && bar.count != bar.total);
         if since.zip(bar.count.parse().ok()).is_some_and(is_old) {
@@ -240,17 +251,17 @@ impl Bars {
         text
     }
 
-    fn add_other(&mut self, key: Key) {
-        if self.others.len() < OTHERS_MAX {
-            self.others.insert(key);
+    fn exclude(&mut self, key: Key) {
+        if self.excluded.len() < EXCLUDED_BARS_MAX {
+            self.excluded.insert(key);
         }
     }
 
     fn is_outer(&self, bar: &Bar<'_>) -> bool {
         self.outer
             .as_ref()
-            .is_some_and(|outer| outer.0 == bar.total)
-            && !self.others.contains(&bar.key())
+            .is_some_and(|outer| outer.total == bar.total)
+            && !self.excluded.contains(&bar.key())
     }
 }
 

@@ -1,7 +1,7 @@
-//! Notices that a search cannot be right, and warns its user. A program that is right must get no warning.
+//! Warns the user if the results of a search cannot be right. A correct program must get no warning.
 
-mod anew;
 pub mod parameters;
+mod restart;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,40 +15,41 @@ use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 use bonfire_runtime::protocol::spool::written_files;
 
-use self::anew::Anew;
+use self::restart::Anew;
 use super::advice;
 use super::metrics::{MetricsLine, Note};
 use super::reader::ReportReader;
 
 /// Maximum number of warnings of an attempt.
 const WARNINGS_MAX: usize = 16;
-/// More checkpoints than one before and one after the training.
+/// A program with fewer checkpoints may have saved only before and after the training.
 const SAVES_MIN: u64 = 3;
 const WORKERS: &str = "resources.workers";
 
+/// The evidence that an attempt collects to warn about mistakes in the program or the spec.
 #[derive(Default)]
 pub struct Checks {
-    /// Those of the warnings so far.
-    topics: BTreeSet<String>,
+    warned_topics: BTreeSet<String>,
     /// Whether a scheduler compares trials by their epochs.
     has_scheduler: bool,
     /// Number of values of the objective that have a step, and have come before any epoch.
-    values_by_step: u64,
+    step_only_value_count: u64,
     packages: super::packages::Packages,
     from_zero: bool,
     /// Set if the program continues from a checkpoint.
-    anew: Option<Anew>,
+    restart: Option<Anew>,
     /// Whether `bonfire_observe.py` has seen a step of an optimiser, and so would have seen its old learning rate.
     has_optimizer: bool,
     /// Number of values of the objective.
-    values: u64,
-    /// Whether the first of them has a step above 0, and whether the last one has no epoch of its own.
+    value_count: u64,
+    /// Whether the first value has a step above 0.
     is_first_trained: bool,
+    /// Whether the last value came without an epoch.
     is_epoch_counted: bool,
     /// See [`Note::Summary`].
     summary: Option<String>,
-    /// The settings that the spec has for `bonfire-trial`, until [`Note::Follows`] names them.
-    ignored: Vec<&'static str>,
+    /// The spec's settings for `bonfire-trial` that no [`Note::Follows`] has named yet.
+    ignored_settings: Vec<&'static str>,
 }
 
 impl Checks {
@@ -56,7 +57,7 @@ impl Checks {
     pub fn new(trial: &Trial<'_>, sweep: &Spec) -> Checks {
         let order = &trial.begin.order;
         let from_zero = order.first_epoch == FirstEpoch::Zero;
-        // A fork counts like its parent, and may save before it reports an epoch.
+        // A fork counts like its parent, and may save before reporting an epoch.
         if from_zero && trial.is_reporter() {
             let message = ExecutorMessage::CountsEpochs { from_zero };
             trial.outbox.send(&message);
@@ -66,8 +67,8 @@ impl Checks {
         Checks {
             has_scheduler: !matches!(scheduler, None | Some(SchedulerKind::None)),
             from_zero,
-            anew: from.map(|from| Anew::new(from.epoch, from.step)),
-            ignored: settings_for_rust(&trial.spec, order.members.len()),
+            restart: from.map(|from| Anew::new(from.epoch, from.step)),
+            ignored_settings: settings_for_rust(&trial.spec, order.members.len()),
             ..Checks::default()
         }
     }
@@ -102,7 +103,7 @@ fn is_rate(name: &str) -> bool {
 }
 
 impl ReportReader<'_> {
-    /// Handles a line that does not move the program's position. Returns all others.
+    /// Handles a line that does not move the program's position. Returns any other line.
     pub fn check_line(&mut self, mut line: MetricsLine) -> Option<MetricsLine> {
         if let Some(note) = line.note.take() {
             self.handle_note(note);
@@ -116,17 +117,17 @@ impl ReportReader<'_> {
         let objective = &self.trial.spec.objective.metric;
         let has_value = line.metrics.iter().any(|(name, _)| name == objective);
         let is_result = has_value || (objective.is_empty() && !line.metrics.is_empty());
-        let anew = self.checks.anew.as_mut();
-        if let Some(text) = anew.and_then(|anew| anew.add(&line, is_result)) {
+        let restart = self.checks.restart.as_mut();
+        if let Some(text) = restart.and_then(|restart| restart.add(&line, is_result)) {
             self.warn("begins-anew", &text);
         }
         if has_value {
-            self.checks.values += 1;
-            self.checks.values_by_step += u64::from(
+            self.checks.value_count += 1;
+            self.checks.step_only_value_count += u64::from(
                 line.step.is_some() && line.epoch.is_none() && self.position.epoch == 0.0,
             );
             self.checks.is_epoch_counted = line.is_epoch_counted;
-            if self.checks.values == 1 {
+            if self.checks.value_count == 1 {
                 self.checks.is_first_trained = line.step > Some(0);
                 self.check_parameters(false);
             }
@@ -136,9 +137,9 @@ impl ReportReader<'_> {
 
     /// Must be called after the lines that were read together.
     pub(super) fn check_lines(&mut self) {
-        self.checks.anew.iter_mut().for_each(Anew::pause);
+        self.checks.restart.iter_mut().for_each(Anew::pause);
         // The first value may come before the first step.
-        if self.checks.values >= 2 {
+        if self.checks.value_count >= 2 {
             self.check_rate();
             self.check_settings();
         }
@@ -162,7 +163,7 @@ impl ReportReader<'_> {
         self.check_unit();
         let objective = &self.trial.spec.objective.metric;
         let is_printed = self.program.metrics.contains_key(objective);
-        if is_printed && self.checks.values == 1 && checkpoint_count >= SAVES_MIN {
+        if is_printed && self.checks.value_count == 1 && checkpoint_count >= SAVES_MIN {
             let text = format!(
                 "the program has saved several checkpoints, but only one value of {objective} was found in its output. So it was not stopped early, and its best checkpoint is unknown. Only the last state of a progress bar counts: print a line in each epoch, give each epoch a bar with leave=True, or use metrics: tensorboard"
             );
@@ -175,7 +176,7 @@ impl ReportReader<'_> {
             );
             self.warn("summary-value", &text);
         }
-        // With an objective, the trial has failed and its reason has this advice.
+        // With an objective, the trial has failed and the failure's reason has this advice.
         if self.trial.spec.objective.metric.is_empty()
             && self.reported.last_values.is_empty()
             && let Some(advice) = self.advice_on_metrics()
@@ -194,7 +195,7 @@ impl ReportReader<'_> {
         }
     }
 
-    /// For a program in a search that has reported nothing.
+    /// Advice for a program in a search that has reported nothing.
     pub(super) fn advice_on_objective(&self) -> Option<String> {
         let continued = "it has continued from a checkpoint, and may have had nothing left to train; a new sweep trains from the start";
         match self.trial.begin.order.from {
@@ -203,7 +204,7 @@ impl ReportReader<'_> {
         }
     }
 
-    /// For a program that has reported nothing.
+    /// Advice for a program that has reported nothing.
     fn advice_on_metrics(&self) -> Option<String> {
         let written = written_files(&self.trial.begin.spool).unwrap_or_default();
         let unmatched = "no line of its output matches a pattern for a metric; compare metrics in the spec with bonfire trial logs";
@@ -227,7 +228,7 @@ impl ReportReader<'_> {
                 }
             }
             Note::Optimizer(is_seen) => self.checks.has_optimizer = is_seen,
-            Note::Follows(setting) => self.checks.ignored.retain(|name| *name != setting),
+            Note::Follows(setting) => self.checks.ignored_settings.retain(|name| *name != setting),
             Note::Summary(line) => self.checks.summary = line,
             Note::Warning(topic, text) => self.warn(&topic, &text),
             Note::EventFile(_) | Note::Time(_) | Note::Printed(_) => {}
@@ -251,7 +252,7 @@ impl ReportReader<'_> {
     }
 
     fn check_settings(&mut self) {
-        let mut ignored = std::mem::take(&mut self.checks.ignored);
+        let mut ignored = std::mem::take(&mut self.checks.ignored_settings);
         if ignored.contains(&WORKERS) {
             let text = "the program runs on several workers, but has not joined their group. Unless it exchanges gradients in another way, each worker trains a separate model: use launch_trial of bonfire-burn, or Group of bonfire-trial";
             self.warn("separate-models", text);
@@ -266,7 +267,7 @@ impl ReportReader<'_> {
         }
     }
 
-    /// For programs that `bonfire_observe.py` cannot judge.
+    /// Warns if a fork may still use the old learning rate. Covers the programs that `bonfire_observe.py` cannot judge.
     fn check_rate(&mut self) {
         let is_confirmed = |rate: f64| {
             let mut reported = self.reported.last_values.iter();
@@ -286,7 +287,7 @@ impl ReportReader<'_> {
     fn check_unit(&mut self) {
         if self.checks.has_scheduler
             && !self.program.by_steps
-            && self.checks.values_by_step >= 2
+            && self.checks.step_only_value_count >= 2
             && self.position.epoch <= 1.0
         {
             let text = format!(
@@ -297,11 +298,11 @@ impl ReportReader<'_> {
         }
     }
 
-    /// Compares the epochs of a program that has come to its end with the planned ones.
+    /// Compares the epochs of a program that has finished with the planned epochs.
     fn check_epochs(&mut self) {
         let spec = &self.trial.spec;
         let checks = &self.checks;
-        if !spec.has_planned_length() || self.program.by_steps || checks.values == 0 {
+        if !spec.has_planned_length() || self.program.by_steps || checks.value_count == 0 {
             return;
         }
         let planned = spec.budget();
@@ -312,8 +313,8 @@ impl ReportReader<'_> {
             );
             return self.warn(UNTRAINED_EPOCH, &text);
         }
-        // Without `{epochs}`, a program may train longer than planned. One with fewer values may have stopped early, unless its last
-        // step is the last epoch.
+        // Without `{epochs}`, a program may train longer than planned. A program with fewer values may have stopped early, unless
+        // the last step is the last epoch.
         let mut arguments = self.program.command.iter();
         let has_more = epochs > planned + 1 && arguments.any(|text| text.contains("{epochs}"));
         let last_steps = planned.saturating_sub(1)..=planned;
@@ -328,8 +329,8 @@ impl ReportReader<'_> {
     }
 
     pub fn warn(&mut self, topic: &str, text: &str) {
-        let topics = &mut self.checks.topics;
-        if topics.len() < WARNINGS_MAX && topics.insert(topic.to_owned()) {
+        let warned_topics = &mut self.checks.warned_topics;
+        if warned_topics.len() < WARNINGS_MAX && warned_topics.insert(topic.to_owned()) {
             self.trial.outbox.warn(topic, text);
         }
     }

@@ -2,15 +2,17 @@
 
 use bonfire_domain::order::FirstEpoch;
 
-/// Part of a metric's name that shows the Trainer of transformers. It reports how many epochs are done, which is 0 before the first.
-pub const OF_TRAINER: &str = "samples_per_second";
+/// Part of a metric's name that identifies the Trainer of transformers. The Trainer reports how many epochs are done,
+/// which is 0 before the first.
+pub const TRAINER_METRIC: &str = "samples_per_second";
 
+/// Detects whether a program numbers epochs from 0 or from 1, and converts epochs to count from 1.
 #[derive(Debug)]
 pub struct Counting {
     /// `None` before the first epoch.
     from_zero: Option<bool>,
     /// What [`Counting::take_change`] has last returned.
-    told: Option<bool>,
+    last_returned: Option<bool>,
 }
 
 impl Counting {
@@ -22,7 +24,7 @@ impl Counting {
         };
         Counting {
             from_zero,
-            told: None,
+            last_returned: None,
         }
     }
 
@@ -30,19 +32,19 @@ impl Counting {
     pub fn count(&mut self, epoch: f64) -> f64 {
         // A fraction says how much of the training is done, so the first epoch ends at 1.
         if epoch.fract() != 0.0 {
-            self.take_as_they_are();
+            self.count_from_one();
         }
         epoch + f64::from(u8::from(*self.from_zero.get_or_insert(epoch == 0.0)))
     }
 
     /// For a program that turns out to count from 1.
-    pub fn take_as_they_are(&mut self) {
+    pub fn count_from_one(&mut self) {
         self.from_zero = Some(false);
     }
 
-    /// Whether the program counts from 0, if that is new.
+    /// Whether the program counts from 0, if the answer has changed since the last call.
     pub fn take_change(&mut self) -> Option<bool> {
-        let told = std::mem::replace(&mut self.told, self.from_zero);
-        self.from_zero.filter(|_| told != self.from_zero)
+        let last_returned = std::mem::replace(&mut self.last_returned, self.from_zero);
+        self.from_zero.filter(|_| last_returned != self.from_zero)
     }
 }

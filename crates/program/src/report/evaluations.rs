@@ -1,8 +1,8 @@
-//! Decides which of a program's values of the objective count, and when they are reported. No I/O.
+//! Decides which of a program's values of the objective count, and when to report each value. No I/O.
 //!
-//! Within an epoch or step the last value counts, since many scripts print a running mean. Schedulers act on the first value that they get,
-//! so a value is held back while another one may follow. If one follows later all the same, it replaces the reported one.
-//! If the program is interrupted before an epoch has as many values as the one before, none of them counts.
+//! Within an epoch or step the last value counts, since many scripts print a running mean. Schedulers act on the first reported value,
+//! so a value is held back while another value may follow. A value that follows later all the same replaces the reported value.
+//! If the program is interrupted before an epoch has as many values as the previous epoch, no value of the interrupted epoch counts.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -11,9 +11,10 @@ use bonfire_runtime::executor::trial::Position;
 
 use super::metrics::MetricsLine;
 
-/// How long a program's first printed value waits for another one of its epoch.
+/// How long a program's first printed value waits for another value of the same epoch.
 pub const PRINTED_WAIT: Duration = Duration::from_secs(5);
 
+/// A value of the objective, with the position and the metrics that are reported with the value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Evaluation {
     pub at: Position,
@@ -23,9 +24,10 @@ pub struct Evaluation {
     pub replaces: Option<RangeInclusive<u64>>,
 }
 
-/// The epoch and the step of a line, as the program has given them.
+/// The epoch and the step of a line, as given by the program.
 type Place = (Option<f64>, Option<u64>);
 
+/// Holds back values of the objective until no further value is expected for the same epoch or step.
 #[derive(Debug, Default)]
 pub struct Evaluations {
     /// The step of the checkpoint from which the program continues.
@@ -33,19 +35,20 @@ pub struct Evaluations {
     /// Whether the values of earlier attempts after that step must still be removed.
     must_discard: bool,
     wait: Duration,
-    /// The place of the last value while further ones may follow there, and the step at which a value was reported for it.
+    /// The position of the last value while further values may follow there, and the step at which a value was reported for that position.
     open: Option<(Place, Option<u64>)>,
     held: Option<(Evaluation, Instant)>,
     /// The highest step that was reported.
     last_step: Option<u64>,
-    /// Whether the program has had several values at one place, and whether it has left a place.
+    /// Whether the program has had several values at one position.
     has_repeated: bool,
+    /// Whether the program has left a position.
     has_moved: bool,
-    /// The number of values at the open place, and at the place before it.
+    /// The number of values at the open position, and at the previous position.
     count: u32,
     usual_count: Option<u32>,
     is_interrupted: bool,
-    /// The first and the last step of the values at the open place, and the same for a validation that was cut short.
+    /// The first and the last step of the values at the open position, and the same for a validation that was cut short.
     steps: Option<RangeInclusive<u64>>,
     cut_steps: Option<RangeInclusive<u64>>,
     /// A reported value of such a validation.
@@ -67,7 +70,7 @@ impl Evaluations {
         }
     }
 
-    /// Must be called first for each line. One at another place shows that the last value was final, and so does an empty one.
+    /// Must be called first for each line. An empty line, or a line at another position, shows that the last value was final.
     pub fn begin_line(&mut self, line: &MetricsLine) {
         let has_left = |((epoch, step), _): (Place, _)| match (step, line.step) {
             (Some(_), Some(_)) => step != line.step,
@@ -78,16 +81,16 @@ impl Evaluations {
         }
     }
 
-    /// Adds the objective of a line. `None`: it is not finite, so an earlier value at this place does not count either.
+    /// Adds the objective of a line. `None`: the value is not finite, so an earlier value at this position does not count either.
     pub fn add(&mut self, line: &MetricsLine, evaluation: Option<Evaluation>, now: Instant) {
-        let place = (line.epoch, line.step);
-        let is_same = |(open, _): (Place, _)| place != (None, None) && open.1 == line.step;
+        let line_position = (line.epoch, line.step);
+        let is_same = |(open, _): (Place, _)| line_position != (None, None) && open.1 == line.step;
         if self.open.is_some_and(is_same) {
             self.has_repeated = true;
             self.note("has several values in one epoch or step; the last one counts");
         } else {
             self.close();
-            self.open = Some((place, None));
+            self.open = Some((line_position, None));
         }
         self.count += 1;
         if let Some(Evaluation { at, .. }) = &evaluation {
@@ -95,7 +98,7 @@ impl Evaluations {
             self.steps = Some(first..=at.step);
         }
         self.held = evaluation.map(|evaluation| (evaluation, now));
-        if place == (None, None) {
+        if line_position == (None, None) {
             self.close();
         }
     }
@@ -117,12 +120,12 @@ impl Evaluations {
         self.is_interrupted && self.usual_count.is_some_and(|usual| self.count < usual)
     }
 
-    /// Nothing says how long the first validation is, and the program has not shown that it is over.
+    /// Nothing says how long the first validation is, and the program has not shown that the validation is over.
     fn is_first_interrupted(&self) -> bool {
         self.is_interrupted && self.usual_count.is_none() && self.count > 1
     }
 
-    /// Makes the last value final, for example because a checkpoint has it.
+    /// Makes the last value final, for example because a checkpoint has the value.
     pub fn close(&mut self) {
         if self.is_incomplete() {
             self.drop_open();
@@ -158,7 +161,8 @@ impl Evaluations {
         self.note("of the last epoch does not count, because its validation was cut short");
     }
 
-    /// Reports the value that is held back, if it is not later than a checkpoint. A later one at its place still replaces it.
+    /// Reports the held value, unless the value is later than the checkpoint at `step`. A later value at the same position still
+    /// replaces the reported value.
     pub fn release_up_to(&mut self, step: u64) {
         let is_due = |(held, _): &(Evaluation, _)| held.at.step <= step;
         if self.held.as_ref().is_some_and(is_due) && !self.is_incomplete() {
@@ -188,7 +192,7 @@ impl Evaluations {
         self.ready.push(evaluation);
     }
 
-    /// The evaluations to report now. Those after `last_step` wait.
+    /// The evaluations to report now. Evaluations after `last_step` wait.
     pub fn take(&mut self, now: Instant, last_step: u64) -> Vec<Evaluation> {
         let has_waited = |(_, since): &(_, Instant)| now.duration_since(*since) >= self.wait;
         if !self.has_repeated && (self.has_moved || self.held.as_ref().is_some_and(has_waited)) {
@@ -207,7 +211,7 @@ impl Evaluations {
         self.withdrawn.take()
     }
 
-    /// New notes for the log, each of them once. They follow the name of the objective.
+    /// New notes for the log, each returned once. In the log, a note follows the name of the objective.
     pub fn take_notes(&mut self) -> &[&'static str] {
         let logged = std::mem::replace(&mut self.logged_notes, self.notes.len());
         &self.notes[logged..]
@@ -239,10 +243,12 @@ mod tests {
                 ("end", _) => evaluations.finish(),
                 ("wait", _) => now += PRINTED_WAIT,
                 (_, None) => evaluations.begin_line(&line),
-                (_, Some((place, value))) => {
+                (_, Some((line_position, value))) => {
                     let value: f64 = value.parse().unwrap();
-                    line.epoch = place.parse().ok();
-                    line.step = place.strip_prefix('@').map(|step| step.parse().unwrap());
+                    line.epoch = line_position.parse().ok();
+                    line.step = line_position
+                        .strip_prefix('@')
+                        .map(|step| step.parse().unwrap());
                     line.metrics.push(("loss".to_owned(), value));
                     evaluations.begin_line(&line);
                     position.advance(&line, "loss");

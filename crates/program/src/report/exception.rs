@@ -1,14 +1,14 @@
-//! Finds the exception of Python or the panic of Rust with which a program has failed. Launchers and libraries print more after it. No I/O.
+//! Finds the Python exception or Rust panic with which a program has failed. Launchers and libraries print more afterwards. No I/O.
 
-/// Number of lines at the end of the output in which it is looked for.
+/// Number of lines at the end of the output that are searched.
 const SEARCHED_LINES: usize = 400;
 /// If more lines follow before the end or a launcher's report, the program has handled the exception.
 const LATER_LINES_MAX: usize = 30;
 const TRACEBACK: &str = "Traceback (most recent call last):";
 /// Parts of the exceptions with which torchrun and accelerate report that a process has failed.
-const OF_LAUNCHERS: [&str; 3] = ["ChildFailedError", "SignalException", "CalledProcessError"];
-/// Parts of the exceptions of processes that have only lost the one that failed.
-const OF_PEERS: [&str; 2] = ["closed by peer", "reset by peer"];
+const LAUNCHER_ERRORS: [&str; 3] = ["ChildFailedError", "SignalException", "CalledProcessError"];
+/// Parts of the exceptions of processes that have only lost the connection to the failed process.
+const PEER_ERRORS: [&str; 2] = ["closed by peer", "reset by peer"];
 /// Hydra prints this after each error.
 const HYDRA_HINT: &str = "Set the environment variable HYDRA_FULL_ERROR=1";
 
@@ -25,7 +25,7 @@ pub fn as_shown(line: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-/// The index of the line that says best why a program has failed: its own exception or panic, or else the last line.
+/// The index of the line that says best why a program has failed: the program's own exception or panic, or else the last line.
 pub fn reason_line(output: &[String]) -> Option<usize> {
     let last = output.iter().rposition(|line| !line.contains(HYDRA_HINT))?;
     let mut end = output.len();
@@ -46,15 +46,15 @@ pub fn reason_line(output: &[String]) -> Option<usize> {
         };
         let at = start + offset;
         let has = |parts: &[&str]| parts.iter().any(|part| output[at].contains(part));
-        // Python prints these at its end.
+        // Python prints ignored exceptions at exit.
         let is_ignored = output[..start]
             .last()
             .is_some_and(|line| line.contains("Exception ignored"));
-        let is_launcher = has(&OF_LAUNCHERS);
+        let is_launcher = has(&LAUNCHER_ERRORS);
         if !is_launcher && end.saturating_sub(at) > LATER_LINES_MAX {
             break;
         }
-        if !(is_launcher || is_ignored || has(&OF_PEERS)) {
+        if !(is_launcher || is_ignored || has(&PEER_ERRORS)) {
             return Some(at);
         }
         second_choice = second_choice.or(Some(at).filter(|_| !is_ignored));
@@ -63,7 +63,7 @@ pub fn reason_line(output: &[String]) -> Option<usize> {
     second_choice.or_else(|| panic_line(output)).or(Some(last))
 }
 
-/// The message of the first of the final panics. When a thread panics, those that wait for it often follow.
+/// The message of the first of the final panics. When a thread panics, the waiting threads often panic too.
 fn panic_line(output: &[String]) -> Option<usize> {
     let mut found = None;
     let mut later_lines = 0;

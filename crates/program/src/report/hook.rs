@@ -1,6 +1,6 @@
 //! Reads what `bonfire_hook.py` reports from all Python processes of a program on this worker.
 //!
-//! The order of the records is the order in their pipe. Their times are made to grow strictly, so a time also names a place in that order.
+//! The pipe defines the order of the records. Times are adjusted to increase strictly, so a time also names a position in that order.
 
 mod lines;
 mod record;
@@ -25,18 +25,18 @@ pub use self::lines::Counts;
 pub use self::record::{Author, Change, Fact, Record, Write};
 
 /// With this variable set to `off`, a program runs without the hook.
-const SWITCH: &str = "BONFIRE_HOOK";
+const SWITCH_VARIABLE: &str = "BONFIRE_HOOK";
 const TICK: Duration = Duration::from_nanos(1);
 /// How often the reading thread checks whether the attempt has ended.
 const POLL_MS: u16 = 100;
-/// How long the reading thread sleeps while the script trains. Waking a waiting reader would cost each step more than its record does.
+/// How long the reading thread sleeps while the script trains. Waking a waiting reader would cost each step more than writing the record.
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 const GROWTHS_MAX: usize = 100_000;
 
 pub fn is_wanted(program: &Program) -> bool {
     let is_off = program
         .env
-        .get(SWITCH)
+        .get(SWITCH_VARIABLE)
         .is_some_and(|value| ["off", "false", "0"].contains(&value.as_str()));
     !program.checkpoint_files.is_empty() && !is_off
 }
@@ -46,27 +46,43 @@ pub fn now() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
+/// A handle to the records that `bonfire_hook.py` sends from a program's Python processes.
+///
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct Hook(Arc<Mutex<Reader>>);
 
+/// Parses the records in the hook's pipe, and tracks the program's progress.
 struct Reader {
     folder: PathBuf,
     pipe: File,
     unfinished: Vec<u8>,
     on_record: Box<dyn Fn(Record) + Send>,
-    /// The time of the last record. Zero before the first one.
-    last: Duration,
+    /// The time of the last record. Zero before the first record.
+    last_time: Duration,
     counts: Counts,
     /// The last record is a new step.
-    trains: bool,
-    /// For each process: the program's steps when the process began, and that time. Ranks begin together, and so count alike.
-    births: BTreeMap<u32, (u64, Duration)>,
-    /// Sizes of the metrics file, each with the times of the two records between which the file has reached that size.
-    growths: VecDeque<(u64, Duration, Duration)>,
+    is_training: bool,
+    /// By process id. Ranks begin together, and so count the same steps.
+    process_starts: BTreeMap<u32, ProcessStart>,
+    growths: VecDeque<MetricsFileGrowth>,
     lines: Lines,
-    /// A path in an earlier working directory that the program has written, and whether it matches `checkpoint.files`.
+    /// A path in an earlier working directory that the program has written, and whether the path matches `checkpoint.files`.
     stray: Option<(bool, String)>,
+}
+
+/// When a process began, and how many steps the program had begun by then.
+#[derive(Clone, Copy, Default)]
+struct ProcessStart {
+    steps: u64,
+    time: Duration,
+}
+
+/// A size of the metrics file, with the times of the two records between which the file has reached that size.
+struct MetricsFileGrowth {
+    bytes: u64,
+    after: Duration,
+    before: Duration,
 }
 
 impl Hook {
@@ -118,10 +134,10 @@ impl Hook {
             pipe: pipe.try_clone()?,
             unfinished: Vec::new(),
             on_record: Box::new(on_record),
-            last: Duration::ZERO,
+            last_time: Duration::ZERO,
             counts: Counts::default(),
-            trains: false,
-            births: BTreeMap::new(),
+            is_training: false,
+            process_starts: BTreeMap::new(),
             growths: VecDeque::new(),
             lines: Lines::new(metrics, &trial.spec.objective.metric),
             stray: None,
@@ -131,12 +147,12 @@ impl Hook {
             .name("hook".to_owned())
             .spawn(move || {
                 while let Some(reader) = reader.upgrade() {
-                    let trains = std::mem::take(&mut Hook(reader).reader().trains);
-                    if trains {
+                    let is_training = std::mem::take(&mut Hook(reader).reader().is_training);
+                    if is_training {
                         std::thread::sleep(STEP_PAUSE);
                         continue;
                     }
-                    // After an interruption, the loop only looks again.
+                    // After an interruption, the loop only polls again.
                     let _ = poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], POLL_MS);
                 }
             })?;
@@ -161,14 +177,14 @@ impl Hook {
     /// The time of the line that ends at this offset of the metrics file. `None` if no process has the hook.
     pub fn time_of_offset(&self, offset: u64, estimate: Duration) -> Option<Duration> {
         let mut reader = self.reader();
-        if reader.last.is_zero() {
+        if reader.last_time.is_zero() {
             return None;
         }
         let index = reader
             .growths
-            .partition_point(|(bytes, ..)| *bytes < offset);
+            .partition_point(|growth| growth.bytes < offset);
         Some(match reader.growths.get(index) {
-            Some((_, after, before)) => {
+            Some(MetricsFileGrowth { after, before, .. }) => {
                 estimate.max(*after + TICK).min(before.saturating_sub(TICK))
             }
             None => reader.advance(estimate),
@@ -187,7 +203,7 @@ impl Hook {
     fn reader(&self) -> MutexGuard<'_, Reader> {
         let mut reader = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut bytes = std::mem::take(&mut reader.unfinished);
-        // It ends with an error when the pipe is empty. No pipe holds more than the limit.
+        // The read ends with an error when the pipe is empty. No pipe holds more than the limit.
         let _ = (&reader.pipe).take(1 << 20).read_to_end(&mut bytes);
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {
             match line.strip_suffix(b"\n") {
@@ -200,10 +216,10 @@ impl Hook {
 }
 
 impl Reader {
-    /// Leaves room for one time between two records.
+    /// Moves `last_time` forward to at least `time`. Leaves a gap, so that another timestamp fits between two records.
     fn advance(&mut self, time: Duration) -> Duration {
-        self.last = time.max(self.last + 2 * TICK);
-        self.last
+        self.last_time = time.max(self.last_time + 2 * TICK);
+        self.last_time
     }
 
     /// See `_tell` in `bonfire_hook.py`.
@@ -215,47 +231,62 @@ impl Reader {
         let job = number()?;
         let steps = number()?;
         let began = number()?;
-        let previous = self.last;
+        let previous = self.last_time;
         let time = self.advance(Duration::from_nanos(number()?));
         let bytes = number()?;
         let text = fields.next()?;
         if kind == "start" {
-            // Only a forked child begins with steps: those of its parent.
-            let parent = self.births.get(&text.parse().ok()?).filter(|_| steps > 0);
-            let earlier = parent.map_or(self.counts.steps, |parent| parent.0.saturating_add(steps));
-            self.births.insert(pid, (earlier, time));
+            // Only a forked child begins with steps, inherited from the parent.
+            let parent = self
+                .process_starts
+                .get(&text.parse().ok()?)
+                .filter(|_| steps > 0);
+            let earlier = parent.map_or(self.counts.steps, |parent| {
+                parent.steps.saturating_add(steps)
+            });
+            self.process_starts.insert(
+                pid,
+                ProcessStart {
+                    steps: earlier,
+                    time,
+                },
+            );
         }
-        let (earlier_steps, born) = self.births.get(&pid).copied().unwrap_or_default();
+        let start = self.process_starts.get(&pid).copied().unwrap_or_default();
         let author = Author {
             process: (0, pid),
             job,
-            steps: earlier_steps.saturating_add(steps),
+            steps: start.steps.saturating_add(steps),
             began: if job == 0 {
-                born
+                start.time
             } else {
                 Duration::from_nanos(began)
             },
         };
-        let tell = |fact| (self.on_record)(Record { author, time, fact });
-        if bytes > self.growths.back().map_or(0, |last| last.0) {
+        let emit = |fact| (self.on_record)(Record { author, time, fact });
+        if bytes > self.growths.back().map_or(0, |last| last.bytes) {
             self.growths
                 .drain(..self.growths.len().saturating_sub(GROWTHS_MAX));
-            self.growths.push_back((bytes, previous, time));
-            // Printed lines reach that file at any later time.
+            self.growths.push_back(MetricsFileGrowth {
+                bytes,
+                after: previous,
+                before: time,
+            });
+            // Printed lines reach the metrics file at any later time.
             if !self.lines.has_patterns() {
-                tell(Fact::Report);
+                emit(Fact::Report);
             }
         }
-        self.trains = kind == "step";
+        self.is_training = kind == "step";
         match kind {
             "step" => {
                 self.counts.steps = self.counts.steps.max(author.steps);
-                tell(Fact::Step);
+                emit(Fact::Step);
             }
             "line" => text
                 .split('\r')
                 .filter_map(|line| self.lines.add(line, time, self.counts))
-                .for_each(tell),
+                .for_each(emit),
             "stray" => {
                 let (name, path) = text.split_once('\0')?;
                 self.stray = self
@@ -266,7 +297,7 @@ impl Reader {
             _ => {
                 let fact = Fact::parse(kind, text, &self.folder)?;
                 self.counts.writes += u64::from(matches!(fact, Fact::Write(_)));
-                tell(fact);
+                emit(fact);
             }
         }
         Some(())

@@ -15,17 +15,17 @@ use super::bars::States;
 
 /// Longer lines are split.
 const LINE_BYTES_MAX: usize = 64 << 10;
-/// The pipe is looked at this often.
-const LOOK_MS: u16 = 50;
+/// How long a read waits for output.
+const POLL_MS: u16 = 50;
 
-/// A pipe whose reads wait only until the next look.
+/// A pipe whose reads fail with `WouldBlock` after [`POLL_MS`] without output.
 struct TimedPipe(PipeReader);
 
 impl Read for TimedPipe {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match poll(
             &mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)],
-            LOOK_MS,
+            POLL_MS,
         ) {
             Ok(0) => Err(io::ErrorKind::WouldBlock.into()),
             _ => self.0.read(buffer),
@@ -33,13 +33,14 @@ impl Read for TimedPipe {
     }
 }
 
+/// The thread that copies a program's output to the trial's log.
 pub struct Log {
     thread: JoinHandle<Vec<String>>,
 }
 
 impl Log {
-    /// Logs the output of a pipe until all writers have closed it. Calls `on_output` whenever there is some, and `on_line` with each line
-    /// and with the [`States`] of progress bars.
+    /// Logs the output of a pipe until all writers have closed the pipe. Calls `on_output` whenever output arrives. Calls `on_line` with
+    /// each line and with the [`States`] of progress bars.
     ///
     /// # Errors
     /// No thread can be started.
@@ -83,8 +84,8 @@ impl Log {
                     line = text.split_off(text.floor_char_boundary(end)).into();
                 }
                 if !text.is_empty() {
-                    // Where a long line is split, a bar goes on.
-                    if !(is_incomplete && states.is_passed) {
+                    // A progress bar continues after the point where a long line is split.
+                    if !(is_incomplete && states.has_returned_state) {
                         on_line(last_shown(&text).trim_end_matches('\r'));
                     }
                     lines.add(last_shown(&text).to_owned(), Instant::now());
@@ -109,7 +110,7 @@ fn print(line: &str) {
     let _ = io::stderr().write_all(line.as_bytes());
 }
 
-/// What a terminal shows of a line that has not ended, without secrets, and without an end that may be the start of one.
+/// What a terminal shows of an unfinished line. Removes secrets, and any suffix that may be the start of a secret.
 fn unfinished(line: &[u8], secrets: &[String]) -> String {
     let text = redact(&String::from_utf8_lossy(line), secrets);
     let text = last_shown(&text);
@@ -122,7 +123,7 @@ fn unfinished(line: &[u8], secrets: &[String]) -> String {
     cut.unwrap_or(text).trim_end().to_owned()
 }
 
-/// What a terminal shows of a line in the end. Progress bars overwrite what they have printed before, and the log cuts long lines.
+/// What a terminal shows of a line in the end. Progress bars overwrite earlier output, and the log cuts long lines.
 fn last_shown(line: &str) -> &str {
     let start = line.trim_end().rfind('\r').map_or(0, |at| at + 1);
     &line[start..]

@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 /// Longer lines are errors.
 const LINE_BYTES_MAX: usize = 1 << 20;
 /// Bytes read at a time.
-const CHUNK: u64 = 4 << 20;
+const CHUNK_BYTES: u64 = 4 << 20;
 
 /// The content of a line of the metrics file.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,37 +31,38 @@ pub struct MetricsLine {
     pub shard: Option<Shard>,
     /// A line with a note has nothing else.
     pub note: Option<Note>,
-    /// When the program wrote it, counted from 1970, if that is known.
+    /// When the program wrote the line, counted from 1970, if that is known.
     pub time: Option<Duration>,
     /// Whether `time` only says when the output has shown the line.
     pub may_be_late: bool,
-    /// Where it ends in the metrics file.
+    /// Where the line ends in the metrics file.
     pub offset: u64,
     /// Instead of `time`, for the lines of the Python module.
     pub logged: Option<Duration>,
-    /// For scalars of event files: whether their step may count something else than that of the objective, so that it must not move the position.
+    /// For scalars of event files: whether the step may have another unit than the objective's step.
+    /// Such a line must not move the position.
     pub is_beside: bool,
     /// Whether `epoch` is only the number of the objective's values.
     pub is_epoch_counted: bool,
 }
 
-/// What bonfire itself has seen of the program. In the file, it is `{"bonfire": {"from_zero": true}}` and so on.
+/// What bonfire itself has seen of the program. In the file, a note is `{"bonfire": {"from_zero": true}}` and so on.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Note {
-    /// Whether it calls its first epoch 0. The epochs of lines are already counted from 1.
+    /// Whether the program calls the first epoch 0. The epochs of lines are already counted from 1.
     FromZero(bool),
-    /// It has opened this event file.
+    /// The program has opened this event file.
     EventFile(PathBuf),
-    /// Whether an optimiser has made a step while `bonfire_observe.py` was watching. `bonfire-burn` sends it, too.
+    /// Whether an optimiser has made a step while `bonfire_observe.py` was watching. `bonfire-burn` sends this note, too.
     Optimizer(bool),
-    /// Its last printed line with the objective, if that looks like a summary.
+    /// The last printed line with the objective, if that line looks like a summary.
     Summary(Option<String>),
     /// When the next line was read from the output.
     Time(Duration),
     /// When the next line was printed, as the hook knows.
     Printed(Duration),
-    /// It follows this setting of the spec, by the crate `bonfire-trial`.
+    /// The program follows this setting of the spec, through the crate `bonfire-trial`.
     Follows(String),
     /// A topic and a text.
     Warning(String, String),
@@ -77,7 +78,7 @@ impl From<Note> for MetricsLine {
 }
 
 impl MetricsLine {
-    /// Whether it has at most a time. Such a line says that the program has printed a new epoch or step.
+    /// Whether the line has at most a time. Such a line says that the program has printed a new epoch or step.
     pub fn is_empty(&self) -> bool {
         let empty = MetricsLine {
             time: self.time,
@@ -115,7 +116,7 @@ pub struct Shard {
     pub processes: u64,
 }
 
-/// Reads new lines of the file.
+/// Follows a program's metrics file, and parses the new lines.
 pub struct MetricsFile {
     path: PathBuf,
     /// How much of the file was read.
@@ -123,10 +124,10 @@ pub struct MetricsFile {
     /// The start of an incomplete line.
     partial: Vec<u8>,
     /// Number of lines so far.
-    lines: u64,
-    /// See [`Note::Time`].
+    line_count: u64,
+    /// The time of the next line, and whether that time may be late. See [`Note::Time`].
     next_time: Option<(Duration, bool)>,
-    /// Joined lines have the time of the one with this metric.
+    /// Joined lines have the time of the line with this metric.
     pub objective: String,
 }
 
@@ -136,13 +137,13 @@ impl MetricsFile {
             path,
             offset: 0,
             partial: Vec::new(),
-            lines: 0,
+            line_count: 0,
             next_time: None,
             objective: String::new(),
         }
     }
 
-    /// The new lines, and errors for invalid ones. Consecutive lines with different metrics of the same epoch and step are joined.
+    /// The new lines, and errors for invalid lines. Consecutive lines with different metrics of the same epoch and step are joined.
     ///
     /// - `has_ended`: the program has ended, so the last line is complete without a line break.
     pub fn read(&mut self, has_ended: bool) -> Vec<Result<MetricsLine, String>> {
@@ -152,7 +153,7 @@ impl MetricsFile {
         };
         if file.metadata().is_ok_and(|m| m.len() < self.offset) {
             self.offset = 0;
-            self.lines = 0; // the program has started a new file
+            self.line_count = 0; // the program has started a new file
             self.partial.clear();
         }
         if file.seek(SeekFrom::Start(self.offset)).is_err() {
@@ -160,7 +161,7 @@ impl MetricsFile {
         }
         loop {
             let mut bytes = Vec::new();
-            let read = file.by_ref().take(CHUNK).read_to_end(&mut bytes);
+            let read = file.by_ref().take(CHUNK_BYTES).read_to_end(&mut bytes);
             for part in bytes.split_inclusive(|byte| *byte == b'\n') {
                 self.offset += part.len() as u64;
                 if self.partial.len() <= LINE_BYTES_MAX {
@@ -181,7 +182,7 @@ impl MetricsFile {
     }
 
     fn finish_line(&mut self, found: &mut Vec<Result<MetricsLine, String>>) {
-        self.lines += 1;
+        self.line_count += 1;
         let line = std::mem::take(&mut self.partial);
         if line.trim_ascii().is_empty() {
             return;
@@ -197,8 +198,8 @@ impl MetricsFile {
                 self.next_time = Some((next_time, matches!(line.note, Some(Note::Time(_)))));
                 return;
             }
-            line.time = time.map(|time| time.0);
-            line.may_be_late = time.is_some_and(|time| time.1);
+            line.time = time.map(|(time, _)| time);
+            line.may_be_late = time.is_some_and(|(_, may_be_late)| may_be_late);
             line.offset = self.offset;
         }
         if let (Ok(line), Some(Ok(last))) = (&mut parsed, found.last_mut())
@@ -215,7 +216,7 @@ impl MetricsFile {
             last.not_numbers.append(&mut line.not_numbers);
             return;
         }
-        found.push(parsed.map_err(|problem| format!("line {}: {problem}", self.lines)));
+        found.push(parsed.map_err(|problem| format!("line {}: {problem}", self.line_count)));
     }
 }
 
@@ -245,7 +246,7 @@ fn parse(line: &str) -> Result<MetricsLine, String> {
                 let shard = serde_json::from_value(value);
                 parsed.shard = Some(shard.map_err(|e| format!("shard: {e}"))?);
             }
-            // The Python module adds this if the file of the parameters asks for it.
+            // The Python module adds this time if the parameter file asks for times.
             ("bonfire", Value::Object(own)) if own.contains_key("logged") => {
                 let seconds = own.get("logged").and_then(Value::as_f64);
                 parsed.logged = seconds.and_then(|s| Duration::try_from_secs_f64(s).ok());

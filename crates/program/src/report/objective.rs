@@ -11,7 +11,7 @@ use super::evaluations::{Evaluation, Evaluations, PRINTED_WAIT};
 use super::metrics::MetricsLine;
 use super::reader::ReportReader;
 
-/// A finite value of the objective, and how it relates to the checkpoints so far.
+/// A finite value of the objective, and how the value relates to the checkpoints so far.
 #[derive(Clone, Copy)]
 pub struct ReportedValue {
     pub at: Position,
@@ -22,7 +22,7 @@ pub struct ReportedValue {
     pub is_saved: bool,
 }
 
-/// For a new attempt. Values that a program logs are meant as results, so only printed ones wait.
+/// Creates the [`Evaluations`] of a new attempt. Logged values are meant as results, so only printed values wait.
 pub fn evaluations(trial: &Trial<'_>, program: &Program) -> Evaluations {
     let wait = if program.metrics.is_empty() {
         Duration::ZERO
@@ -34,7 +34,7 @@ pub fn evaluations(trial: &Trial<'_>, program: &Program) -> Evaluations {
 }
 
 impl ReportReader<'_> {
-    /// Handles the objective, if a line has it. The position must already be that of the line.
+    /// Handles a line's value of the objective, if any. The position must already have moved to the line.
     pub(super) fn add_objective(&mut self, line: &MetricsLine) -> Option<ReportedValue> {
         let metric = &self.trial.spec.objective.metric;
         let at = self.current_position();
@@ -135,7 +135,7 @@ impl ReportReader<'_> {
 
     pub(super) fn lacks_objective(&self) -> bool {
         let needs_value = self.trial.is_reporter() && !self.trial.spec.objective.metric.is_empty();
-        // If the program has continued, it may have reported the last value before.
+        // A resumed program may have reported the last value in an earlier attempt.
         let order = &self.trial.begin.order;
         let had_value = order.from.is_some() && !order.lacks_value;
         needs_value && self.objective_values.is_empty() && !had_value
@@ -153,7 +153,7 @@ impl ReportReader<'_> {
         }
     }
 
-    /// Fails a trial whose training has ended in NaN: the model that it leaves does not have its earlier values.
+    /// Fails a trial whose training has ended in NaN: the earlier values do not describe the final model.
     pub fn fail_if_diverged(&self, end: AttemptEnd) -> AttemptEnd {
         let is_over = matches!(end, AttemptEnd::Reached | AttemptEnd::Stopped);
         match self.objective_values.diverged_at {

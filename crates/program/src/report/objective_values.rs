@@ -1,54 +1,68 @@
-//! Finds the value of the objective for each checkpoint of a program. The program may report it before or after it saves.
+//! Finds the value of the objective for each checkpoint of a program. The program may report the value before or after saving.
 
 use bonfire_domain::checkpoint::Checkpoint;
 
-/// Steps are those of [`super::position::ReportedPosition`]. An epoch is `None` if the program has not reported it.
+/// Pairs reported values of the objective with checkpoints.
+///
+/// Steps come from [`super::position::ReportedPosition`]. An epoch is `None` if the program has reported no epoch.
 #[derive(Debug, Default)]
 pub struct ObjectiveValues {
-    /// Step and epoch of the last report, and the reported value.
-    last: Option<(u64, Option<f64>, f64)>,
+    last_report: Option<ObjectiveReport>,
     /// Step and epoch of the last checkpoint, if its value is not known yet.
-    waiting: Option<(u64, Option<f64>)>,
+    waiting_checkpoint: Option<(u64, Option<f64>)>,
     /// The step of the last report, if its value was not finite.
     pub diverged_at: Option<u64>,
+}
+
+/// A value of the objective, and the position at which the program has reported the value.
+#[derive(Clone, Copy, Debug)]
+struct ObjectiveReport {
+    step: u64,
+    epoch: Option<f64>,
+    value: f64,
 }
 
 impl ObjectiveValues {
     /// For a program that continues from a checkpoint.
     pub fn after(checkpoint: &Checkpoint) -> ObjectiveValues {
         ObjectiveValues {
-            last: checkpoint.value.map(|value| (checkpoint.step, None, value)),
+            last_report: checkpoint.value.map(|value| ObjectiveReport {
+                step: checkpoint.step,
+                epoch: None,
+                value,
+            }),
             ..ObjectiveValues::default()
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.last.is_none()
+        self.last_report.is_none()
     }
 
-    /// Adds a reported value. If it is that of an earlier checkpoint, returns the step of that checkpoint.
+    /// Adds a reported value. If the value belongs to an earlier checkpoint, returns the step of that checkpoint.
     pub fn report(&mut self, step: u64, epoch: Option<f64>, value: f64) -> Option<u64> {
-        self.last = Some((step, epoch, value));
+        self.last_report = Some(ObjectiveReport { step, epoch, value });
         self.diverged_at = None;
-        let (saved_step, saved_epoch) = self.waiting?;
+        let (saved_step, saved_epoch) = self.waiting_checkpoint?;
         let is_same = saved_step == step || (epoch.is_some() && saved_epoch == epoch);
         if is_same {
-            self.waiting = None;
+            self.waiting_checkpoint = None;
         }
         is_same.then_some(saved_step)
     }
 
-    /// The value of a new checkpoint, if it was already reported. `epoch`: `None` if the program has reported the step.
+    /// The value of a new checkpoint, if already reported. `epoch`: `None` if the program has reported the step.
     pub fn save(&mut self, step: u64, epoch: Option<f64>) -> Option<f64> {
-        let value = self.last.filter(|_| self.diverged_at.is_none()).and_then(
-            |(reported_step, reported_epoch, value)| {
+        let value = self
+            .last_report
+            .filter(|_| self.diverged_at.is_none())
+            .and_then(|report| {
                 // A checkpoint without a step gets the last reported step, which may belong to an earlier epoch.
-                let epochs = epoch.zip(reported_epoch);
+                let epochs = epoch.zip(report.epoch);
                 let is_later = epochs.is_some_and(|(saved, reported)| saved >= reported + 1.0);
-                (reported_step == step && !is_later).then_some(value)
-            },
-        );
-        self.waiting = value.is_none().then_some((step, epoch));
+                (report.step == step && !is_later).then_some(report.value)
+            });
+        self.waiting_checkpoint = value.is_none().then_some((step, epoch));
         value
     }
 }

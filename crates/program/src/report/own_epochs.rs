@@ -1,4 +1,4 @@
-//! Counts the epochs in a program's own lines, such as those of `bonfire.save`, like those that it prints or writes to event files. No I/O.
+//! Aligns the epochs in a program's own lines, as from `bonfire.save`, with the epochs in the output or in event files. No I/O.
 //!
 //! A script that prints `epoch` from 0 usually passes the same number to `save`, but may also pass `epoch + 1`.
 
@@ -6,15 +6,18 @@ use bonfire_domain::order::FirstEpoch;
 
 use super::metrics::{MetricsLine, Note};
 
+/// A line of the metrics file, or the reason why the line is invalid.
 type Line = Result<MetricsLine, String>;
 
+/// Shifts the epochs in a program's own lines, so that checkpoints have the same epochs as printed values and scalars.
 pub struct OwnEpochs {
-    /// Whether the program's other epochs count from 0. `None` before the first of them.
+    /// Whether the epochs in the output or in event files count from 0. `None` before the first such epoch.
     from_zero: Option<bool>,
-    /// Whether its own lines do. `None` before the first of them.
+    /// Whether the program's own lines count from 0. `None` before the first such line.
     is_shifted: Option<bool>,
-    /// The completed epochs at the start, and at the last of the other lines.
+    /// The completed epochs at the start.
     from_epoch: f64,
+    /// The completed epochs at the last line from the output or an event file.
     epoch: f64,
     /// Checkpoints of epoch 0 that came while `from_zero` was unknown.
     held: Vec<MetricsLine>,
@@ -31,7 +34,7 @@ impl OwnEpochs {
         }
     }
 
-    /// Returns the lines with corrected epochs. Own lines are those without a time.
+    /// Returns the lines with corrected epochs. Own lines have no time.
     pub fn count(&mut self, lines: Vec<Line>, has_ended: bool) -> Vec<Line> {
         let mut counted = Vec::with_capacity(lines.len());
         for line in lines {

@@ -11,19 +11,20 @@ use bonfire_domain::cluster::PACKAGES_MAX;
 use nix::fcntl::OFlag;
 
 /// Each report is an entry of the log, so a short trial only reports at its end.
-const READ_EVERY: Duration = Duration::from_secs(20);
+const READ_INTERVAL: Duration = Duration::from_secs(20);
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
+/// Polls the list of Python packages that a program has imported.
 #[derive(Default)]
 pub struct Packages {
     read_at: Option<Instant>,
-    reported: usize,
+    reported_count: usize,
 }
 
 impl Packages {
-    /// All packages, if a report is due and there are new ones.
+    /// All packages, if a report is due and the list has grown.
     pub fn read(&mut self, metrics: &Path, has_ended: bool) -> Option<Vec<String>> {
-        if !has_ended && self.read_at.get_or_insert_with(Instant::now).elapsed() < READ_EVERY {
+        if !has_ended && self.read_at.get_or_insert_with(Instant::now).elapsed() < READ_INTERVAL {
             return None;
         }
         self.read_at = None;
@@ -45,6 +46,7 @@ impl Packages {
             .take(PACKAGES_MAX)
             .map(str::to_owned)
             .collect();
-        (std::mem::replace(&mut self.reported, packages.len()) < packages.len()).then_some(packages)
+        (std::mem::replace(&mut self.reported_count, packages.len()) < packages.len())
+            .then_some(packages)
     }
 }

@@ -1,4 +1,4 @@
-//! The position of a program in its training, from the lines of its metrics file. Lines need neither a step nor an epoch.
+//! The position of a program in the training, from the lines of the metrics file. Lines need neither a step nor an epoch.
 
 use std::collections::BTreeSet;
 
@@ -6,25 +6,26 @@ use bonfire_domain::checkpoint::Checkpoint;
 
 use super::metrics::MetricsLine;
 
+/// Tracks a program's current step and epoch, and infers both for lines without a position.
 #[derive(Debug, Default)]
 pub struct ReportedPosition {
     /// The last reported step. If the program reports none, steps are counted.
     pub step: u64,
     pub epoch: f64,
-    /// Whether the first step of the objective may be 0, and so that of each epoch one less than its number.
+    /// Whether the first step of the objective may be 0. Each epoch's step is then the epoch's number minus 1.
     pub has_step_zero: bool,
     /// Whether any line had a step.
     has_steps: bool,
     /// Step of the last checkpoint.
     pub saved_step: Option<u64>,
     /// Names of the metrics that were reported at `step`.
-    reported: BTreeSet<String>,
-    /// What is added to the steps of a program that counts them anew in each epoch.
-    offset: u64,
+    reported_names: BTreeSet<String>,
+    /// What is added to the steps of a program that restarts the step count in each epoch.
+    step_offset: u64,
     /// The step and the epoch of the last value of the objective.
-    evaluated: Option<(u64, f64)>,
-    /// The step of a checkpoint without a value. The value of the next epoch needs a later one, for its own checkpoint.
-    pub taken: Option<u64>,
+    last_evaluation: Option<(u64, f64)>,
+    /// The step of a checkpoint without a value. The value of the next epoch needs a later step, for that epoch's checkpoint.
+    pub reserved_step: Option<u64>,
 }
 
 impl ReportedPosition {
@@ -34,33 +35,35 @@ impl ReportedPosition {
             step: checkpoint.step,
             epoch: checkpoint.epoch as f64,
             saved_step: Some(checkpoint.step),
-            evaluated: Some((checkpoint.step, checkpoint.epoch as f64)),
+            last_evaluation: Some((checkpoint.step, checkpoint.epoch as f64)),
             ..ReportedPosition::default()
         }
     }
 
-    /// Makes the steps of the objective grow, if the program counts them anew in each epoch. Must be called before `advance`.
+    /// Makes the steps of the objective grow, if the program restarts the step count in each epoch. Must be called before `advance`.
     pub fn continue_steps(&mut self, line: &mut MetricsLine, objective: &str) {
         let Some(step) = &mut line.step else {
             return;
         };
         let has_value = line.metrics.iter().any(|(name, _)| name == objective);
-        if let Some((last_step, last_epoch)) = self.evaluated.filter(|_| has_value)
-            && step.saturating_add(self.offset) <= last_step
+        if let Some((last_step, last_epoch)) = self.last_evaluation.filter(|_| has_value)
+            && step.saturating_add(self.step_offset) <= last_step
             && line.epoch.is_some_and(|epoch| epoch >= last_epoch + 1.0)
         {
-            self.offset = last_step + u64::from(*step == 0);
+            self.step_offset = last_step + u64::from(*step == 0);
         }
-        let last_epoch = self.evaluated.map_or(0.0, |(_, epoch)| epoch);
+        let last_epoch = self.last_evaluation.map_or(0.0, |(_, epoch)| epoch);
         if has_value
             && line.epoch.is_some_and(|epoch| epoch >= last_epoch + 1.0)
-            && let Some(taken) = self.taken.take()
+            && let Some(reserved_step) = self.reserved_step.take()
         {
-            self.offset = self.offset.max((taken + 1).saturating_sub(*step));
+            self.step_offset = self
+                .step_offset
+                .max((reserved_step + 1).saturating_sub(*step));
         }
-        *step = step.saturating_add(self.offset);
+        *step = step.saturating_add(self.step_offset);
         if has_value {
-            self.evaluated = line.epoch.map(|epoch| (*step, epoch));
+            self.last_evaluation = line.epoch.map(|epoch| (*step, epoch));
         }
     }
 
@@ -69,7 +72,7 @@ impl ReportedPosition {
         let earlier_step = self.step;
         let mut names = line.metrics.iter().map(|(name, _)| name);
         let has_value = names.clone().any(|name| name == objective);
-        let reports_again = names.any(|name| self.reported.contains(name));
+        let reports_again = names.any(|name| self.reported_names.contains(name));
         // If several processes save a checkpoint together, there is a line for each.
         let is_checkpoint = line.checkpoint.is_some() && line.shard.is_none();
         let saves_again = is_checkpoint && self.saved_step == Some(self.step);
@@ -81,7 +84,7 @@ impl ReportedPosition {
             }
             (None, Some(epoch)) => {
                 if epoch > self.epoch && self.has_step_zero && line.checkpoint.is_some() {
-                    // It comes before its value. That has the next step at least, and the next checkpoint may come after its value.
+                    // This checkpoint precedes its value, which has at least the next step. The next checkpoint may follow its value.
                     let used = self.saved_step.max(self.has_steps.then_some(self.step));
                     self.step = used.map_or(0, |used| used + 1);
                 } else if epoch > self.epoch {
@@ -99,16 +102,16 @@ impl ReportedPosition {
             (None, None) if saves_again => self.step += 1,
             (None, None) => {}
         }
-        // It also keeps only the first value of a metric. After the objective, the step must stay the same for its checkpoint.
-        let may_advance = has_value || !self.reported.contains(objective);
+        // The coordinator also keeps only the first value of a metric. After the objective, the step must stay for the checkpoint.
+        let may_advance = has_value || !self.reported_names.contains(objective);
         if reports_again && may_advance && line.step.is_none() && self.step == earlier_step {
             self.step += 1;
         }
         if self.step != earlier_step {
-            self.reported.clear();
+            self.reported_names.clear();
         }
         let names = line.metrics.iter().map(|(name, _)| name.clone());
-        self.reported.extend(names);
+        self.reported_names.extend(names);
         if line.checkpoint.is_some() {
             self.saved_step = Some(self.step);
         }
@@ -194,7 +197,7 @@ mod tests {
     #[test]
     fn a_checkpoint_without_a_value_does_not_take_the_step_of_the_next_one() {
         let mut position = ReportedPosition {
-            taken: Some(1),
+            reserved_step: Some(1),
             ..ReportedPosition::default()
         };
         let steps = [0, 1, 2].map(|step| {

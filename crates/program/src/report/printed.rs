@@ -1,4 +1,4 @@
-//! Turns what a program prints into lines of its metrics file.
+//! Turns what a program prints into lines of the metrics file.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -10,33 +10,34 @@ use bonfire_domain::spec::PrintedMetrics;
 use serde_json::{Map, Value, json};
 
 use super::bars::{Bars, is_bar, is_state, without_speed};
-use super::counting::{Counting, OF_TRAINER};
+use super::counting::{Counting, TRAINER_METRIC};
 use super::hook::Hook;
 use super::summary::Summary;
 
-/// The metrics that give the position of the others.
-const POSITION: [&str; 2] = ["epoch", "step"];
+/// The metrics that give the position of the other metrics.
+const POSITION_METRICS: [&str; 2] = ["epoch", "step"];
 /// Maximum number of different lines with epoch 0 that are remembered.
 const HEADINGS_MAX: usize = 16;
-/// Lines that arrive within this time get the same one: the program may have held them back in a buffer.
-const TOGETHER: Duration = Duration::from_millis(10);
+/// Lines that arrive within this interval get the same timestamp, because the program may have buffered the lines.
+const SAME_TIME_WINDOW: Duration = Duration::from_millis(10);
 
-const OLD_VALUES: &str = "a progress bar goes on showing a value of the objective while it advances. If that is the value of the epoch \
+const BAR_WARNING: &str = "a progress bar goes on showing a value of the objective while it advances. If that is the value of the epoch \
 before, values and checkpoints are one epoch apart: print a line after each validation, and let the pattern in metrics match only that";
 
+/// Finds metrics in a program's output with the spec's patterns, and appends the matches to the metrics file.
 pub struct Printed {
     pub hook: Option<Hook>,
     metrics: PrintedMetrics,
-    /// The last epoch and step. Many programs print them in a line of their own.
+    /// The last epoch and step. Many programs print the position in a separate line.
     position: Map<String, Value>,
-    /// Empty if there is none.
+    /// Empty if the spec has no objective.
     objective: String,
     summary: Summary,
     bars: Bars,
-    /// Whether a state of a progress bar has shown epoch 0. Its line may only end in a later epoch.
+    /// Whether a state of a progress bar has shown epoch 0. The bar's line may only end in a later epoch.
     has_bar_of_zero: bool,
     counting: Counting,
-    /// While the program has only printed epoch 0, and no metric with it: the letters before that number in each line.
+    /// While the program has only printed epoch 0, and no metric in that epoch: the letters before that number in each line.
     headings: Option<Vec<String>>,
     /// The time of the last recorded line, counted from 1970.
     time: Duration,
@@ -58,14 +59,16 @@ impl Printed {
         }
     }
 
-    /// Appends what a line of the output has to the metrics file. `needs_times`: whether to note its time. The reader of that file may
-    /// be busy for a whole epoch, and also knows printed lines by their time.
+    /// Appends the metrics in a line of the output to the metrics file.
+    ///
+    /// `needs_times`: whether to record the line's time. The file's reader may be busy for a whole epoch, and also recognises printed
+    /// lines by the time.
     pub fn record(&mut self, line: &str, file: &mut File, needs_times: bool) -> io::Result<()> {
         for (text, mut lines) in self.read_all(line) {
             if needs_times {
                 let note = match self.hook.as_ref().and_then(|hook| hook.time_of_line(&text)) {
                     Some(time) => json!({ "bonfire": { "printed": time } }),
-                    None => json!({ "bonfire": { "time": self.time_in(file)? } }),
+                    None => json!({ "bonfire": { "time": self.file_system_time(file)? } }),
                 };
                 let last_line = lines.trim_end().rfind('\n').map_or(0, |end| end + 1);
                 lines.insert_str(last_line, &format!("{note}\n"));
@@ -75,14 +78,14 @@ impl Printed {
         Ok(())
     }
 
-    /// A network file system has a clock of its own, and without the hook the times of checkpoints come from that.
-    fn time_in(&mut self, file: &mut File) -> io::Result<Duration> {
+    /// Reads the file system's clock. A network file system has a separate clock, which dates the checkpoints if there is no hook.
+    fn file_system_time(&mut self, file: &mut File) -> io::Result<Duration> {
         file.write_all(b"\n")?;
         let time = file.metadata()?.modified()?;
         let time = time
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
-        if self.objective.is_empty() || time.abs_diff(self.time) > TOGETHER {
+        if self.objective.is_empty() || time.abs_diff(self.time) > SAME_TIME_WINDOW {
             self.time = time;
         }
         Ok(self.time)
@@ -94,14 +97,14 @@ impl Printed {
             return Vec::new();
         }
         let text = without_colours(line);
-        let value = is_bar(&text).then(|| self.place_of(&self.objective, &text));
+        let value = is_bar(&text).then(|| self.range_of(&self.objective, &text));
         let value = value.flatten();
         let was_old = self.bars.shows_old_values;
         let texts = if is_state(line) {
             self.has_bar_of_zero |= self
-                .place_of("epoch", &text)
+                .range_of("epoch", &text)
                 .is_some_and(|at| &text[at] == "0");
-            let value = value.map(|place| &text[place]);
+            let value = value.map(|range| &text[range]);
             let counts = value
                 .and(self.hook.as_ref())
                 .and_then(|hook| hook.counts_at(text.trim_end()));
@@ -115,7 +118,7 @@ impl Printed {
         let warning = if self.bars.shows_old_values && !was_old {
             format!(
                 "{}\n",
-                json!({ "bonfire": { "warning": ["bar-value", OLD_VALUES] } })
+                json!({ "bonfire": { "warning": ["bar-value", BAR_WARNING] } })
             )
         } else {
             String::new()
@@ -129,12 +132,12 @@ impl Printed {
         texts.into_iter().flatten().filter_map(read).collect()
     }
 
-    fn place_of(&self, metric: &str, line: &str) -> Option<Range<usize>> {
+    fn range_of(&self, metric: &str, line: &str) -> Option<Range<usize>> {
         let (_, text) = self
             .metrics
             .find(line.trim_end())
             .find(|(name, _)| *name == metric)?;
-        Some(place_in(line, text))
+        Some(range_in(line, text))
     }
 
     fn read_metrics(&mut self, line: &str) -> Option<String> {
@@ -144,11 +147,11 @@ impl Printed {
         let position = self.position.clone();
         for (name, text) in self.metrics.find(line) {
             if name == "epoch" {
-                epoch = Some(place_in(line, text));
+                epoch = Some(range_in(line, text));
             } else if name == self.objective {
-                objective = Some(place_in(line, text));
+                objective = Some(range_in(line, text));
             }
-            if POSITION.contains(&name) {
+            if POSITION_METRICS.contains(&name) {
                 self.position.insert(name.to_owned(), value_of(text));
             } else {
                 values.insert(name.to_owned(), value_of(text));
@@ -167,9 +170,9 @@ impl Printed {
         if let Some(objective) = objective {
             let number = |name| self.position.get(name).and_then(Value::as_f64);
             let before = without_speed(line, objective.start);
-            let place = (number("epoch"), number("step"));
+            let epoch_and_step = (number("epoch"), number("step"));
             let value = value_of(&line[objective]).as_f64();
-            if let Some(found) = self.summary.add(line, &before, value, place) {
+            if let Some(found) = self.summary.add(line, &before, value, epoch_and_step) {
                 lines += &format!("{}\n", json!({ "bonfire": { "summary": found } }));
             }
         }
@@ -185,9 +188,9 @@ impl Printed {
         Some(format!("{lines}{}\n", Value::Object(values)))
     }
 
-    /// Counts the epoch at this place of a line from 1.
-    fn count_epoch(&mut self, line: &str, place: Range<usize>) {
-        let text = &line[place.clone()];
+    /// Sets the position to the epoch in `line[range]`, counted from 1.
+    fn count_epoch(&mut self, line: &str, range: Range<usize>) {
+        let text = &line[range.clone()];
         let Some(epoch) = value_of(text).as_f64().filter(|epoch| *epoch >= 0.0) else {
             return;
         };
@@ -195,14 +198,14 @@ impl Printed {
         if self.has_bar_of_zero && is_bar(line) {
             self.counting.count(0.0);
         }
-        let mut heading = line[..place.start].to_owned();
+        let mut heading = line[..range.start].to_owned();
         heading.retain(char::is_alphabetic);
-        // "Starting from epoch 0" is no epoch, if the next one is printed in other words.
+        // "Starting from epoch 0" is no epoch, if the next epoch is printed in other words.
         let is_other = |known: Vec<String>| !known.is_empty() && !known.contains(&heading);
         let was_no_epoch = self.headings.take_if(|_| epoch > 0.0).is_some_and(is_other);
         let is_fraction = text.trim().trim_end_matches('.').contains('.');
-        if was_no_epoch || is_fraction || line.contains(OF_TRAINER) {
-            self.counting.take_as_they_are();
+        if was_no_epoch || is_fraction || line.contains(TRAINER_METRIC) {
+            self.counting.count_from_one();
         }
         if let Some(known) = &mut self.headings
             && known.len() < HEADINGS_MAX
@@ -214,8 +217,8 @@ impl Printed {
         self.position.insert("epoch".to_owned(), epoch.into());
     }
 
-    /// The metrics whose value in a line is a word such as `nan`. Patterns for numbers do not match such words, so they are replaced by two
-    /// different numbers in turn: a metric is not finite if its value changes with them.
+    /// The metrics whose value in a line is a word such as `nan`. Patterns for numbers do not match such words, so the words are replaced
+    /// by two different numbers in turn: a metric is not finite if the two results differ.
     fn not_finite(&self, line: &str) -> Vec<String> {
         let [one, other] = ["1.5", "2.5"].map(|number| with_number(line, number));
         if one == other {
@@ -225,13 +228,13 @@ impl Printed {
         let found = found.filter(|(one, other)| one.0 == other.0 && one.1 != other.1);
         let names = found
             .map(|((name, _), _)| name)
-            .filter(|name| !POSITION.contains(name));
+            .filter(|name| !POSITION_METRICS.contains(name));
         names.map(str::to_owned).collect()
     }
 }
 
 /// `part` must be a slice of `line`.
-fn place_in(line: &str, part: &str) -> Range<usize> {
+fn range_in(line: &str, part: &str) -> Range<usize> {
     let start = part.as_ptr().addr() - line.as_ptr().addr();
     start..start + part.len()
 }

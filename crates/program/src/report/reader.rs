@@ -83,7 +83,7 @@ impl<'a> ReportReader<'a> {
         }
     }
 
-    /// Moves the position to a line, and reports the line's metrics. Returns the objective, if the line has a finite value for it.
+    /// Moves the position to a line, and reports the line's metrics. Returns the objective, if the line has a finite value.
     ///
     /// Corrects the step of the line if the program has begun to count again.
     pub fn add_line(&mut self, line: &mut MetricsLine) -> Option<ReportedValue> {
@@ -161,10 +161,10 @@ impl<'a> ReportReader<'a> {
         self.position.has_step_zero
     }
 
-    /// Gives a step to a checkpoint without a value, so that no later value gets that step. Moves the position there if it is earlier.
+    /// Gives a step to a checkpoint without a value, so that no later value gets that step. Advances the position to at least `step`.
     pub fn reserve_step(&mut self, step: u64) {
         self.position.step = self.position.step.max(step);
-        self.position.taken = Some(step);
+        self.position.reserved_step = Some(step);
     }
 
     pub fn current_position(&self) -> Position {

@@ -1,4 +1,4 @@
-//! Which metrics a program has reported, and what to tell the user if the objective is not among them.
+//! Which metrics a program has reported, and what to tell the user if the objective is missing.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,12 @@ use super::metrics::MetricsLine;
 /// Maximum number of names in a message, and of names without a number that are remembered.
 const NAMES_MAX: usize = 50;
 
+/// The metrics that a program has reported so far. Explains a missing objective to the user.
 #[derive(Debug, Default)]
 pub struct Reported {
-    /// The last value of each metric. Those that requirements or further objectives use may be reported before the objective.
+    /// The last value of each metric. Metrics that requirements or further objectives use may be reported before the objective.
     pub last_values: BTreeMap<String, f64>,
-    /// Metrics of which a value was left out, and what it was.
+    /// The metrics with a value that was left out, each with the reason.
     left_out: BTreeMap<String, &'static str>,
     has_warned: bool,
 }
@@ -37,7 +38,7 @@ impl Reported {
         messages
     }
 
-    /// A warning, at most one, if the name of the objective seems to be wrong. It may still be reported, so the program goes on.
+    /// Warns at most once if the objective's name seems wrong. The objective may still be reported, so the program keeps running.
     pub fn warning(&mut self, objective: &str, epoch: f64) -> Option<String> {
         let is_known =
             self.last_values.contains_key(objective) || self.left_out.contains_key(objective);
@@ -54,7 +55,7 @@ impl Reported {
         self.has_warned.then(text)
     }
 
-    /// The end of a program that has not reported a value of the objective. `advice`: for one that has reported nothing at all.
+    /// The failure of a program that has reported no value of the objective. `advice` is used if the program has reported nothing.
     pub fn end_without(&self, objective: &str, advice: Option<String>) -> AttemptEnd {
         let is_empty = self.last_values.is_empty() && self.left_out.is_empty();
         let text = match advice.filter(|_| is_empty) {

@@ -16,15 +16,16 @@ use super::tensorboard::EventFiles;
 use crate::folder::Folder;
 
 /// Environment variable that tells `bonfire_observe.py` what to observe.
-const OBSERVE: &str = "BONFIRE_OBSERVE";
+const OBSERVE_VARIABLE: &str = "BONFIRE_OBSERVE";
 /// How far the times of files may lag behind the clock.
 const FILE_TICK: Duration = Duration::from_millis(10);
 
+/// Merges a program's metrics file and event files into one sequence of lines.
 pub struct Sources {
     file: MetricsFile,
     events: Option<EventFiles>,
     own_epochs: OwnEpochs,
-    /// Set while the program has parameters that it has not got.
+    /// Set if the program can get some parameters only from the parameter file.
     pub unread: Option<Unread>,
 }
 
@@ -54,10 +55,10 @@ impl Sources {
         ];
         let observed: Vec<&str> = observed
             .into_iter()
-            .filter_map(|(n, is)| is.then_some(n))
+            .filter_map(|(name, is_wanted)| is_wanted.then_some(name))
             .collect();
         if !observed.is_empty() {
-            variables.insert(OBSERVE.to_owned(), observed.join(","));
+            variables.insert(OBSERVE_VARIABLE.to_owned(), observed.join(","));
         }
         let unread = || {
             let file = program
@@ -110,7 +111,7 @@ impl Sources {
                 events.add(path);
             }
         }
-        // A checkpoint without a position belongs to the value before it, so scalars do not wait.
+        // A checkpoint without a position belongs to the preceding value, so scalars do not wait.
         let scalars = events.read(has_ended, has_checkpoint);
         let mut scalars = scalars.into_iter().peekable();
         let mut all = Vec::new();
@@ -127,7 +128,8 @@ impl Sources {
     }
 }
 
-/// How the printed epochs of a program count. If it reports its objective in another way, they must agree with that, and stay as they are.
+/// How a program numbers printed epochs. If the objective is reported in another way, the printed epochs must agree with those
+/// reports, and stay unchanged.
 pub fn first_printed_epoch(trial: &Trial<'_>, program: &Program) -> FirstEpoch {
     let objective = &trial.spec.objective.metric;
     let is_printed = |name: &str| program.metrics.contains_key(name);
@@ -139,7 +141,7 @@ pub fn first_printed_epoch(trial: &Trial<'_>, program: &Program) -> FirstEpoch {
     }
 }
 
-/// Whether a value of the objective is later than a checkpoint. A busy worker reads those of several epochs at once.
+/// Whether a value of the objective is later than a checkpoint. A busy worker reads the values of several epochs at once.
 fn is_after(scalar: &MetricsLine, saved: &MetricsLine) -> bool {
     let saved_at = || {
         let copy = fs::metadata(saved.checkpoint.as_ref()?).ok()?;

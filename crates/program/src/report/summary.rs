@@ -2,38 +2,39 @@
 
 use std::collections::BTreeMap;
 
-/// With more ways to word its lines, a program has no usual one.
+/// A program with more wordings than this has no usual wording.
 const WORDINGS_MAX: usize = 64;
 const QUOTED_CHARS_MAX: usize = 100;
 
 /// The last epoch and step that a program has printed.
 pub type Place = (Option<f64>, Option<f64>);
 
+/// Detects a final summary, such as a test result, among the printed lines with the objective.
 #[derive(Default)]
 pub struct Summary {
-    /// The words before the value in each line, and how often they have occurred.
+    /// The words before the value in each line, and how often each wording has occurred.
     wordings: BTreeMap<String, u64>,
-    /// The furthest place, and the number of values since it was reached.
-    place: Place,
+    /// The furthest position, and the number of values at that position.
+    position: Place,
     count: u64,
-    /// The fewest and the most values at the earlier places.
-    counts: Option<(u64, u64)>,
-    /// Number of lines at the end that are not like those of the epochs.
-    unusual: u64,
-    /// The last value before them.
+    /// The fewest and the most values at the earlier positions.
+    count_range: Option<(u64, u64)>,
+    /// Number of lines at the end that differ from the lines of the epochs.
+    unusual_count: u64,
+    /// The last value before the unusual lines.
     usual_value: Option<f64>,
     /// The last line, if it looks like a summary.
     found: Option<String>,
 }
 
 impl Summary {
-    /// Takes a line with the objective, and the text before its value. If the verdict changes, returns the new one.
+    /// Takes a line with the objective, and the text before the value. Returns the verdict if the verdict has changed.
     pub fn add(
         &mut self,
         line: &str,
         before: &str,
         value: Option<f64>,
-        place: Place,
+        position: Place,
     ) -> Option<Option<&str>> {
         // Not "3ms", which may become "900us".
         let words = before.split(|c: char| !c.is_alphanumeric());
@@ -41,30 +42,30 @@ impl Summary {
             .filter(|word| !word.contains(char::is_numeric))
             .collect();
         let most = self.wordings.values().copied().max().unwrap_or(0);
-        let has_room = self.wordings.len() < WORDINGS_MAX;
+        let has_capacity = self.wordings.len() < WORDINGS_MAX;
         let seen = self.wordings.get(&wording).copied().unwrap_or(0);
-        if has_room {
+        if has_capacity {
             self.wordings.insert(wording, seen + 1);
         }
-        let has_moved = place > self.place;
+        let has_moved = position > self.position;
         if has_moved {
             let count = std::mem::take(&mut self.count);
-            let counts = self.counts;
-            let (fewest, most) = counts.unwrap_or((count, count));
-            self.counts = (count > 0).then(|| (fewest.min(count), most.max(count)));
-            self.place = place;
+            let count_range = self.count_range;
+            let (fewest, most) = count_range.unwrap_or((count, count));
+            self.count_range = (count > 0).then(|| (fewest.min(count), most.max(count)));
+            self.position = position;
         }
         self.count += 1;
-        // Its words have only occurred in these last lines. If they become as frequent as any, they are a second phase of the training.
-        let is_new = has_room && seen <= self.unusual && seen + 1 < most;
-        // All epochs had equally many values, and this one has more, as after a last call of `evaluate`.
+        // The wording has only occurred in the last lines. A wording that becomes as frequent as any other is a second training phase.
+        let is_new = has_capacity && seen <= self.unusual_count && seen + 1 < most;
+        // All epochs had equally many values, and this epoch has more, as after a last call of `evaluate`.
         let is_extra = self
-            .counts
+            .count_range
             .is_some_and(|(fewest, most)| fewest == most && self.count > most);
         if !has_moved && (is_new || is_extra) {
-            self.unusual += 1;
+            self.unusual_count += 1;
         } else {
-            self.unusual = 0;
+            self.unusual_count = 0;
             self.usual_value = value;
         }
         // A summary that repeats the value of the last epoch does no harm.

@@ -1,4 +1,4 @@
-//! Finds the event files that a program writes for TensorBoard, and reads their scalars while they grow.
+//! Finds the event files that a program writes for TensorBoard, and reads scalars while the files grow.
 
 mod event;
 mod lines;
@@ -22,59 +22,67 @@ const FILES_MAX: usize = 1_000;
 /// Minimum time between two searches for new files. In a large folder, the pause is `PAUSE_FACTOR` times as long as a search.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 const PAUSE_FACTOR: u32 = 20;
-/// Folders with many files, and none of these.
-const SKIPPED: [&str; 4] = [".git", "__pycache__", "site-packages", "node_modules"];
+/// Folders with many files, but no event files.
+const SKIPPED_FOLDERS: [&str; 4] = [".git", "__pycache__", "site-packages", "node_modules"];
 /// A value that reaches its file later than this may miss its checkpoint.
 const DELAY_MAX: Duration = Duration::from_secs(5);
 /// How long the thread of a writer may take to bring a scalar to its file.
 const WRITER_DELAY: Duration = Duration::from_secs(1);
 
-/// As TensorBoard decides it.
+/// Uses the same rule as TensorBoard.
 pub fn is_event_file(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.contains("tfevents") && !name.ends_with(".profile-empty")
 }
 
+/// Finds and follows the TensorBoard event files of a running program.
+///
 /// Times are counted from 1970.
 pub struct EventFiles {
     /// The working directory, without links.
     work: PathBuf,
-    /// Where files are looked for. A user's folder has those of other runs, so there only the files count that the program announces.
-    searched: PathBuf,
+    /// The folder to scan. A user's folder has event files of other runs, so there only the files that the program announces count.
+    search_root: PathBuf,
     /// The sizes of the files that were uploaded or restored.
-    earlier: BTreeMap<PathBuf, u64>,
+    initial_sizes: BTreeMap<PathBuf, u64>,
     files: BTreeMap<PathBuf, EventFile>,
     started: Duration,
     next_search: Instant,
     lines: Lines,
-    /// Whether checkpoints find their values by the time.
+    /// Whether checkpoints are paired with values by time.
     needs_times: bool,
 }
 
+/// The state of reading one event file.
 #[derive(Default)]
 struct EventFile {
     number: usize,
     /// The end of the last complete record.
     offset: u64,
     decoder: Decoder,
-    /// The time of its first event.
+    /// The time of the first event.
     began: Option<Duration>,
-    /// When it was last read to its end.
+    /// When the file was last read to the end.
     last_read: Option<Duration>,
     is_damaged: bool,
 }
 
 impl EventFiles {
     /// Must be called before the program starts.
-    pub fn new(trial: &Trial<'_>, program: &Program, work: &Path, searched: &Path) -> EventFiles {
-        let [work, searched] =
-            [work, searched].map(|path| path.canonicalize().unwrap_or_else(|_| path.to_owned()));
+    pub fn new(
+        trial: &Trial<'_>,
+        program: &Program,
+        work: &Path,
+        search_root: &Path,
+    ) -> EventFiles {
+        let [work, search_root] =
+            [work, search_root].map(|path| path.canonicalize().unwrap_or_else(|_| path.to_owned()));
         let order = &trial.begin.order;
         let objective = &trial.spec.objective.metric;
         let judged = &trial.judged_metrics;
         EventFiles {
-            earlier: search(&searched).collect(),
-            searched,
+            initial_sizes: search(&search_root).collect(),
+            search_root,
             work,
             files: BTreeMap::new(),
             started: now(),
@@ -84,11 +92,11 @@ impl EventFiles {
         }
     }
 
-    /// Adds a file that the program has opened. It may be outside the working directory.
+    /// Adds a file that the program has opened. The file may be outside the working directory.
     pub fn add(&mut self, path: &Path) {
         let number = self.files.len();
         if let Some(path) = path.canonicalize().ok().filter(|_| number < FILES_MAX) {
-            let offset = self.earlier.get(&path).copied().unwrap_or(0);
+            let offset = self.initial_sizes.get(&path).copied().unwrap_or(0);
             self.files.entry(path).or_insert_with(|| EventFile {
                 number,
                 offset,
@@ -105,12 +113,13 @@ impl EventFiles {
             .min(began.saturating_sub(WRITER_DELAY))
     }
 
-    /// The new scalars. `is_urgent`: none may wait for further ones of its step.
+    /// The new scalars. `is_urgent`: do not wait for further scalars of the same step.
     pub fn read(&mut self, has_ended: bool, is_urgent: bool) -> Vec<MetricsLine> {
         let since = Instant::now();
         if has_ended || (is_urgent && self.files.is_empty()) || since >= self.next_search {
-            for (path, bytes) in search(&self.searched) {
-                if !self.files.contains_key(&path) && self.earlier.get(&path) != Some(&bytes) {
+            for (path, bytes) in search(&self.search_root) {
+                if !self.files.contains_key(&path) && self.initial_sizes.get(&path) != Some(&bytes)
+                {
                     self.add(&path);
                 }
             }
@@ -124,7 +133,7 @@ impl EventFiles {
             let last_read = file.last_read.replace(now());
             let folder = path.strip_prefix(&self.work).unwrap_or(path).parent();
             let folder = folder.unwrap_or(Path::new(""));
-            // Other errors may pass, and programs may delete their files.
+            // Other errors may be temporary, and programs may delete their files.
             if let Err(error) = file.read(path, folder, self.started, &mut scalars)
                 && error.kind() == io::ErrorKind::InvalidData
             {
@@ -155,7 +164,7 @@ impl EventFiles {
 }
 
 impl EventFile {
-    /// Adds the scalars of new complete records. `started`: when the program was.
+    /// Adds the scalars of new complete records. `started`: when the program started.
     fn read(
         &mut self,
         path: &Path,
@@ -180,8 +189,8 @@ impl EventFile {
                 continue;
             };
             let began = *self.began.get_or_insert(event.time);
-            // The program has copied or unpacked a file of an earlier run. TensorFlow rounds the time of its first event down, and
-            // scripts may give a scalar any time, so neither is enough.
+            // The program has copied or unpacked a file of an earlier run. TensorFlow rounds the time of the first event down, and
+            // scripts may give a scalar any time, so neither time alone proves that.
             if began < started && event.time < started {
                 continue;
             }
@@ -198,11 +207,15 @@ impl EventFile {
     }
 }
 
-/// The event files below a folder, with their sizes. Links are not followed, since they may lead to the files of other runs.
+/// The event files below a folder, with their sizes. Links are not followed, since a link may lead to the files of other runs.
 fn search(root: &Path) -> impl Iterator<Item = (PathBuf, u64)> + use<> {
     let mut walk = ignore::WalkBuilder::new(root);
     walk.standard_filters(false);
-    walk.filter_entry(|entry| !SKIPPED.iter().any(|name| entry.file_name() == *name));
+    walk.filter_entry(|entry| {
+        !SKIPPED_FOLDERS
+            .iter()
+            .any(|name| entry.file_name() == *name)
+    });
     let entries = walk.build().flatten();
     let entries = entries.filter(|entry| is_event_file(entry.path()));
     entries.filter_map(|entry| {

@@ -1,6 +1,7 @@
 //! Notices parameters that reach no program: no argument names them, and nothing opens the file with all parameters.
 //!
-//! The module `bonfire` needs other parts of that file. It reads a copy, and opens the file itself when `bonfire.params` is first used.
+//! The module `bonfire` needs other parts of that file. The module reads a copy, and opens the original file
+//! when `bonfire.params` is first used.
 
 use std::ffi::CString;
 use std::fs::{self, File};
@@ -12,21 +13,22 @@ use std::path::Path;
 use bonfire_domain::search::Assignment;
 use bonfire_domain::spec::{Piece, Program, SEED, Spec, pieces, prefix_of_all};
 
-/// Size of an event of inotify without a name. It begins with the number of its watch.
+/// Size of an event of inotify without a name. An event begins with the watch descriptor.
 const EVENT_BYTES: usize = 16;
 
+/// Watches with inotify whether a program opens the parameter file, to warn about parameters that the program never gets.
 pub struct Unread {
     /// The parameters that no argument names.
     names: Vec<String>,
     events: File,
-    /// The number of the watch on the file itself.
+    /// The watch descriptor of the original file.
     watch: i32,
     is_read: bool,
     is_copy_read: bool,
 }
 
 impl Unread {
-    /// Must be called before the program starts. `None` if it needs nothing from the file at `path`, or that cannot be watched.
+    /// Must be called before the program starts. `None` if the program needs nothing from `path`, or the file cannot be watched.
     pub fn watch(
         program: &Program,
         sweep: &Spec,
@@ -50,7 +52,7 @@ impl Unread {
         })
     }
 
-    /// For a program that has reported its first value, or has ended.
+    /// The warning about unread parameters, if any. Call this after the program's first value, or after the program has ended.
     pub fn warning(&mut self, has_ended: bool) -> Option<String> {
         let mut bytes = [0; 8 * EVENT_BYTES];
         let count = self.events.read(&mut bytes).unwrap_or(0);
@@ -73,11 +75,11 @@ impl Unread {
     }
 }
 
-/// The parameters of a trial that its program can only get from the file.
+/// The parameters of a trial that the program can only get from the file.
 fn outside_arguments(program: &Program, sweep: &Spec, parameters: &Assignment) -> Vec<String> {
     let mut names: Vec<&str> = parameters.keys().map(String::as_str).collect();
     for argument in &program.command {
-        // A function of `bonfire.tune` is called with all of them.
+        // A function of `bonfire.tune` is called with all parameters.
         if prefix_of_all(argument).is_some() || argument.ends_with("_preload.py") {
             return Vec::new();
         }
@@ -87,8 +89,11 @@ fn outside_arguments(program: &Program, sweep: &Spec, parameters: &Assignment) -
             }
         }
     }
-    // The seed is also in a variable, and a parameter in `when` may only be there to choose among others.
-    let all = sweep.search.iter().flat_map(|one| one.space.parameters());
+    // The seed is also in a variable, and a parameter in `when` may only be there to choose among other parameters.
+    let all = sweep
+        .search
+        .iter()
+        .flat_map(|search| search.space.parameters());
     for condition in all.flat_map(|parameter| &parameter.when) {
         names.retain(|name| *name != condition.parameter);
     }
@@ -106,7 +111,7 @@ fn inotify() -> io::Result<File> {
     }
 }
 
-/// Asks for an event when the file is first opened, and returns the number of this watch.
+/// Asks for an event when the file is first opened, and returns the watch descriptor.
 #[allow(unsafe_code)]
 fn add_watch(events: &File, path: &Path) -> io::Result<i32> {
     let path = CString::new(path.as_os_str().as_bytes())?;

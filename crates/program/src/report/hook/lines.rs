@@ -1,5 +1,5 @@
-//! Finds the lines of the output among those that the hook has reported. Only the output decides which values exist, since a command may
-//! filter it. The hook knows when they were printed. No I/O.
+//! Matches the lines of the output with the lines that the hook has reported. Only the output decides which values exist, since a
+//! command may filter the output. The hook knows when each line was printed. No I/O.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,13 +12,14 @@ use crate::report::printed::{value_of, with_number, without_colours};
 
 const LINES_MAX: usize = 10_000;
 
-/// How many steps a program has begun, and how many writes it has announced.
+/// How many steps a program has begun, and how many writes the program has announced.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub struct Counts {
     pub steps: u64,
     pub writes: u64,
 }
 
+/// A printed line as the hook has reported it.
 struct Line {
     text: String,
     value: Option<String>,
@@ -28,14 +29,15 @@ struct Line {
     counts: Counts,
 }
 
+/// Matches lines of the output with the hook's lines, to find when each line was printed.
 pub(super) struct Lines {
     metrics: PrintedMetrics,
     objective: String,
-    /// Those that match a pattern, and that the output has not shown.
+    /// The lines that match a pattern, and that the output has not shown.
     waiting: VecDeque<Line>,
     /// The times of the last line, and of the last value, that the output has shown.
-    shown: Duration,
-    shown_value: Duration,
+    shown_line_time: Duration,
+    shown_value_time: Duration,
     bar: Option<(String, Duration)>,
     epoch: Option<String>,
 }
@@ -46,8 +48,8 @@ impl Lines {
             metrics,
             objective: objective.to_owned(),
             waiting: VecDeque::new(),
-            shown: Default::default(),
-            shown_value: Default::default(),
+            shown_line_time: Default::default(),
+            shown_value_time: Default::default(),
             bar: None,
             epoch: None,
         }
@@ -92,23 +94,25 @@ impl Lines {
     /// When a line of the output was printed.
     pub fn take(&mut self, text: &str) -> Option<Duration> {
         let value = self.find(&self.objective, text);
-        let next = self.waiting.partition_point(|line| line.time < self.shown);
+        let next = self
+            .waiting
+            .partition_point(|line| line.time < self.shown_line_time);
         let has_value = |index: &usize| self.waiting[*index].value == value;
         let later = (next..self.waiting.len()).filter(has_value);
-        // Launchers add a prefix, lines of several processes overtake each other, and a filter may leave only the value as it was.
+        // Launchers add a prefix, lines of several processes overtake each other, and a filter may leave only the value unchanged.
         let mut all = later.clone().chain((0..next).rev().filter(has_value));
         let index = all.find(|index| text.contains(&self.waiting[*index].text));
         let index = index.or_else(|| later.clone().next().filter(|_| value.is_some()))?;
         let line = self.waiting.remove(index)?;
         // If the bar's value has counted before, this is a further evaluation with the same result.
-        let time = if line.since > self.shown_value {
+        let time = if line.since > self.shown_value_time {
             line.since
         } else {
             line.time
         };
-        self.shown = self.shown.max(line.time);
+        self.shown_line_time = self.shown_line_time.max(line.time);
         if value.is_some() {
-            self.shown_value = time;
+            self.shown_value_time = time;
         }
         Some(time)
     }

@@ -1,4 +1,4 @@
-//! What the hook reports. Further workers send these records to the first one.
+//! What the hook reports. Further workers send these records to the first worker.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+/// An event in a program, with the time and the thread or process that caused the event.
 #[derive(Serialize, Deserialize)]
 pub struct Record {
     pub author: Author,
@@ -15,18 +16,20 @@ pub struct Record {
     pub fact: Fact,
 }
 
+/// The process and the thread or task that a record comes from.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Author {
-    /// The rank of its worker, and its id there.
+    /// The rank of the worker, and the process id on that worker.
     pub process: (usize, u32),
     /// The number of a thread, or of a task in a thread pool. 0 for the main thread, and for a thread that trains.
     pub job: u64,
-    /// How many optimiser steps it has begun. For a job: how many there were at its start.
+    /// How many optimiser steps the process has begun. For a job: the count when the job started.
     pub steps: u64,
     /// When the job or the process began.
     pub began: Duration,
 }
 
+/// What the hook has seen a program do.
 #[derive(Serialize, Deserialize)]
 pub enum Fact {
     Step,
@@ -47,18 +50,20 @@ pub enum Fact {
     Write(Write),
     JobRuns,
     JobEnds {
-        /// It has failed, or further jobs may add to its save.
+        /// The job has failed, or further jobs may add to the same save.
         may_be_partial: bool,
     },
 }
 
-/// The script waits until this is dropped.
+/// A change to a file or folder that a script announces.
+///
+/// The script waits until this value is dropped.
 #[derive(Serialize, Deserialize)]
 pub struct Write {
     pub change: Change,
-    /// Stands for the line of code and its callers.
+    /// Identifies the line of code and its callers.
     pub site: i64,
-    /// In the working directory: the path, and for a rename the old path. `None` if no pattern can match it.
+    /// In the working directory: the path, and for a rename the old path. `None` if no pattern can match the path.
     pub path: Option<PathBuf>,
     pub source: Option<PathBuf>,
     /// The absolute path without symbolic links.
@@ -67,11 +72,12 @@ pub struct Write {
     answer: Option<PathBuf>,
 }
 
+/// How a [`Write`] changes a file or folder.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub enum Change {
     /// The file is emptied, and written again.
     Replace,
-    /// Some of its bytes may stay.
+    /// Some of the file's bytes may stay.
     Edit,
     /// A file or folder gets this name.
     Name,

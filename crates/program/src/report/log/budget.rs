@@ -1,7 +1,7 @@
-//! Decides which lines of a program get into its log, so that the log of a week has its newest lines and a limited size. No I/O.
+//! Decides which lines of a program are logged, so that even a week's log has the newest lines and a limited size. No I/O.
 //!
-//! The beginning is logged whole. After that, the program earns bytes with time. If it prints more than it earns, its newest lines are
-//! logged every few seconds, after a line that counts the others. The end is logged whole again.
+//! The beginning is logged whole. After that, the program earns bytes with time. If the output exceeds this budget, the newest lines are
+//! logged every few seconds, after a line that counts the dropped lines. The end is logged whole again.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,121 +11,132 @@ const BEGINNING_BYTES: i64 = 16 << 20;
 const BYTES_PER_SECOND: i64 = 256;
 const END_LINES: usize = 1_000;
 const NEWEST_INTERVAL: Duration = Duration::from_secs(5);
-/// A line that does not end, such as a progress bar, is first logged after the one time, and then at intervals of the other.
-const UNFINISHED_FIRST: Duration = Duration::from_secs(10);
+/// A line that does not end, such as a progress bar, is first logged after this delay, and then every `UNFINISHED_INTERVAL`.
+const UNFINISHED_DELAY: Duration = Duration::from_secs(10);
 const UNFINISHED_INTERVAL: Duration = Duration::from_secs(30);
 /// The agent cuts longer lines.
 const COUNTED_BYTES_MAX: usize = 4_000;
 
+/// Limits the size of a log. Takes all lines of the output, and passes the lines that fit to `print`.
 pub(super) struct Budget<P> {
     print: P,
     /// What may still be logged, as of the last interval.
-    bytes: i64,
+    available_bytes: i64,
     interval_start: Instant,
-    /// The latest lines, logged or not, and how many lines have not been logged since the last one that was.
-    end: VecDeque<String>,
-    waiting: usize,
-    /// The number of lines since the last gap in the log, if it has one.
-    since_gap: Option<usize>,
-    /// When the unfinished line is due, and what was last logged of it.
-    unfinished: (Instant, String),
+    /// The latest lines, logged or not.
+    last_lines: VecDeque<String>,
+    /// The number of lines since the last logged line.
+    waiting_count: usize,
+    /// The number of lines since the last gap in the log, if there is a gap.
+    lines_since_gap: Option<usize>,
+    /// When the unfinished line is next logged.
+    unfinished_due: Instant,
+    /// What was last logged of the unfinished line.
+    unfinished_text: String,
     /// Whether the last logged line lacks its line break.
-    is_open: bool,
+    is_line_open: bool,
 }
 
 impl<P: FnMut(&str)> Budget<P> {
     pub fn new(now: Instant, print: P) -> Budget<P> {
         Budget {
             print,
-            bytes: BEGINNING_BYTES,
+            available_bytes: BEGINNING_BYTES,
             interval_start: now,
-            end: VecDeque::new(),
-            waiting: 0,
-            since_gap: None,
-            unfinished: (now + UNFINISHED_FIRST, String::new()),
-            is_open: false,
+            last_lines: VecDeque::new(),
+            waiting_count: 0,
+            lines_since_gap: None,
+            unfinished_due: now + UNFINISHED_DELAY,
+            unfinished_text: String::new(),
+            is_line_open: false,
         }
     }
 
     /// Takes a line with its line break, or a piece of a very long line.
     pub fn add(&mut self, line: String, now: Instant) {
         if line.ends_with('\n') {
-            self.unfinished = (now + UNFINISHED_FIRST, String::new());
+            self.unfinished_due = now + UNFINISHED_DELAY;
+            self.unfinished_text = String::new();
         }
-        if self.waiting == 0 && self.bytes > 0 {
+        if self.waiting_count == 0 && self.available_bytes > 0 {
             self.log(&line);
         } else {
-            self.waiting += 1;
+            self.waiting_count += 1;
         }
-        self.since_gap = self.since_gap.map(|lines| lines + 1);
-        if self.end.len() == END_LINES {
-            self.end.pop_front();
+        self.lines_since_gap = self.lines_since_gap.map(|lines| lines + 1);
+        if self.last_lines.len() == END_LINES {
+            self.last_lines.pop_front();
         }
-        self.end.push_back(line);
+        self.last_lines.push_back(line);
     }
 
     /// Must be called often. `unfinished`: gives the text since the last line.
     pub fn tick(&mut self, now: Instant, unfinished: impl FnOnce() -> String) {
         if now >= self.interval_start + NEWEST_INTERVAL {
             let earned = (now - self.interval_start).as_secs() as i64 * BYTES_PER_SECOND;
-            self.bytes = BEGINNING_BYTES.min(self.bytes.max(0) + earned);
+            self.available_bytes = BEGINNING_BYTES.min(self.available_bytes.max(0) + earned);
             self.interval_start = now;
-            let mut left = self.bytes;
-            let has_room = |line: &&String| {
+            let mut left = self.available_bytes;
+            let fits_budget = |line: &&String| {
                 let fits = left > 0;
                 left -= cost(line);
                 fits
             };
             let newest = self
-                .end
+                .last_lines
                 .iter()
                 .rev()
-                .take(self.waiting)
-                .take_while(has_room)
+                .take(self.waiting_count)
+                .take_while(fits_budget)
                 .count();
             self.log_newest(newest);
         }
-        if now >= self.unfinished.0 {
+        if now >= self.unfinished_due {
             let text = unfinished();
-            let is_new = !text.is_empty() && text != self.unfinished.1;
+            let is_new = !text.is_empty() && text != self.unfinished_text;
             if is_new {
                 self.note(&text);
             }
-            self.unfinished = (
-                now + if is_new {
-                    UNFINISHED_INTERVAL
-                } else {
-                    UNFINISHED_FIRST
-                },
-                text,
-            );
+            let delay = if is_new {
+                UNFINISHED_INTERVAL
+            } else {
+                UNFINISHED_DELAY
+            };
+            self.unfinished_due = now + delay;
+            self.unfinished_text = text;
         }
     }
 
-    /// Logs the end, and returns its lines.
+    /// Logs and returns the last lines.
     pub fn finish(mut self) -> Vec<String> {
-        if self.since_gap.is_some_and(|lines| lines < self.end.len()) {
+        if self
+            .lines_since_gap
+            .is_some_and(|lines| lines < self.last_lines.len())
+        {
             self.note(&format!(
                 "[the last {} lines again, without gaps]",
-                self.end.len()
+                self.last_lines.len()
             ));
-            self.waiting = self.end.len();
+            self.waiting_count = self.last_lines.len();
         }
-        self.log_newest(self.waiting.min(self.end.len()));
+        self.log_newest(self.waiting_count.min(self.last_lines.len()));
         self.close_line(); // so that the next message of the executor begins a new line
-        let last = self.end.iter().map(|line| line.trim_end().to_owned());
+        let last = self
+            .last_lines
+            .iter()
+            .map(|line| line.trim_end().to_owned());
         last.filter(|line| !line.is_empty()).collect()
     }
 
-    /// Logs so many of the waiting lines, and gives up the others.
+    /// Logs the newest `count` waiting lines, and drops the rest.
     fn log_newest(&mut self, count: usize) {
-        let dropped = std::mem::take(&mut self.waiting) - count;
+        let dropped = std::mem::take(&mut self.waiting_count) - count;
         if dropped > 0 {
             self.note(&format!("[{dropped} lines left out]"));
-            self.since_gap = Some(count);
+            self.lines_since_gap = Some(count);
         }
-        for at in self.end.len() - count..self.end.len() {
-            self.log(&self.end[at].clone());
+        for at in self.last_lines.len() - count..self.last_lines.len() {
+            self.log(&self.last_lines[at].clone());
         }
     }
 
@@ -135,14 +146,14 @@ impl<P: FnMut(&str)> Budget<P> {
     }
 
     fn close_line(&mut self) {
-        if self.is_open {
+        if self.is_line_open {
             self.log("\n");
         }
     }
 
     fn log(&mut self, text: &str) {
-        self.bytes -= cost(text);
-        self.is_open = !text.ends_with('\n');
+        self.available_bytes -= cost(text);
+        self.is_line_open = !text.ends_with('\n');
         (self.print)(text);
     }
 }
@@ -165,7 +176,7 @@ mod tests {
             let mut budget = Budget::new(start, |text: &str| {
                 log.borrow_mut().push(text.trim().to_owned())
             });
-            budget.bytes = 20_000;
+            budget.available_bytes = 20_000;
             for number in 0..600 * per_second {
                 let now = start + Duration::from_secs(number / per_second);
                 budget.tick(now, String::new);

@@ -17,7 +17,7 @@ const DOUBLE: i32 = 2;
 const INT32: i32 = 3;
 const INT64: i32 = 9;
 
-/// The scalars of an event, by their tags.
+/// The scalars of an event, by tag.
 pub struct Scalars {
     /// Counted from 1970.
     pub time: Duration,
@@ -29,9 +29,10 @@ pub struct Scalars {
 #[derive(Default)]
 pub struct Decoder {
     /// The tags of tensors that are scalars. Writers may say that only with the first value.
-    tags: BTreeSet<String>,
+    scalar_tags: BTreeSet<String>,
 }
 
+/// The message `tensorflow.Event`: the content of a record.
 #[derive(Message)]
 struct Event {
     #[prost(double, tag = "1")]
@@ -42,12 +43,14 @@ struct Event {
     summary: Option<Summary>,
 }
 
+/// The message `tensorflow.Summary`: the values of an event.
 #[derive(Message)]
 struct Summary {
     #[prost(message, repeated, tag = "1")]
     values: Vec<Value>,
 }
 
+/// The message `tensorflow.Summary.Value`: a tag with a number or a tensor.
 #[derive(Message)]
 struct Value {
     #[prost(string, tag = "1")]
@@ -60,23 +63,26 @@ struct Value {
     metadata: Option<Metadata>,
 }
 
+/// The message `tensorflow.SummaryMetadata`, which says how to interpret a value.
 #[derive(Message)]
 struct Metadata {
     #[prost(message, optional, tag = "1")]
     plugin: Option<Plugin>,
 }
 
+/// Names the TensorBoard plugin that shows a value, such as `scalars`.
 #[derive(Message)]
 struct Plugin {
     #[prost(string, tag = "1")]
     name: String,
 }
 
+/// The data of a tensor. Only tensors with a single number are read.
 #[derive(Message)]
 struct Tensor {
     #[prost(int32, tag = "1")]
     data_type: i32,
-    /// The numbers in little-endian order. If it is empty, the list for the type has them.
+    /// The numbers in little-endian order. If empty, the numbers are in the list for `data_type`.
     #[prost(bytes = "vec", tag = "4")]
     content: Vec<u8>,
     #[prost(float, repeated, tag = "5")]
@@ -89,7 +95,7 @@ struct Tensor {
     longs: Vec<i64>,
 }
 
-/// The data of the next record, and the bytes that it takes in the file. `None` if the `available` bytes do not have all of it yet.
+/// The data of the next record, and the record's size in the file. `None` if the `available` bytes do not hold the whole record yet.
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`] for a wrong checksum.
@@ -102,7 +108,7 @@ pub fn read_record(
     }
     let mut length = [0; 8];
     reader.read_exact(&mut length)?;
-    check(reader, &length)?;
+    verify_checksum(reader, &length)?;
     let length = u64::from_le_bytes(length);
     let total = length.saturating_add(HEADER_BYTES + FOOTER_BYTES);
     if total > available {
@@ -114,12 +120,12 @@ pub fn read_record(
     }
     let mut data = vec![0; length as usize];
     reader.read_exact(&mut data)?;
-    check(reader, &data)?;
+    verify_checksum(reader, &data)?;
     Ok(Some((data, total)))
 }
 
-/// Reads the masked checksum that follows some data, and compares it.
-fn check(reader: &mut impl Read, data: &[u8]) -> io::Result<()> {
+/// Reads and verifies the masked checksum that follows `data`.
+fn verify_checksum(reader: &mut impl Read, data: &[u8]) -> io::Result<()> {
     let mut stored = [0; 4];
     reader.read_exact(&mut stored)?;
     let crc = crc32c::crc32c(data);
@@ -147,23 +153,25 @@ impl Decoder {
         }
         let plugin = value.metadata.and_then(|metadata| metadata.plugin);
         if plugin.is_some_and(|plugin| plugin.name == "scalars") {
-            self.tags.insert(value.tag.clone());
+            self.scalar_tags.insert(value.tag.clone());
         }
-        let tensor = value.tensor.filter(|_| self.tags.contains(&value.tag))?;
+        let tensor = value
+            .tensor
+            .filter(|_| self.scalar_tags.contains(&value.tag))?;
         let content = &tensor.content;
         let number = match tensor.data_type {
-            FLOAT => widen(only(content, &tensor.floats, f32::from_le_bytes)?),
-            DOUBLE => only(content, &tensor.doubles, f64::from_le_bytes)?,
-            INT32 => only(content, &tensor.ints, i32::from_le_bytes)?.into(),
-            INT64 => only(content, &tensor.longs, i64::from_le_bytes)? as f64,
+            FLOAT => widen(single_element(content, &tensor.floats, f32::from_le_bytes)?),
+            DOUBLE => single_element(content, &tensor.doubles, f64::from_le_bytes)?,
+            INT32 => single_element(content, &tensor.ints, i32::from_le_bytes)?.into(),
+            INT64 => single_element(content, &tensor.longs, i64::from_le_bytes)? as f64,
             _ => return None,
         };
         Some((value.tag, number))
     }
 }
 
-/// The number of a tensor that has only one. Writers may leave out a zero.
-fn only<T: Copy + Default, const N: usize>(
+/// The value of a tensor with a single element. Writers may leave out a zero.
+fn single_element<T: Copy + Default, const N: usize>(
     content: &[u8],
     list: &[T],
     from_bytes: fn([u8; N]) -> T,
@@ -175,7 +183,7 @@ fn only<T: Copy + Default, const N: usize>(
     }
 }
 
-/// The shortest decimal number that gives this one. Otherwise 0.9 would become 0.899999976, and miss a `stop_at` of 0.9.
+/// Converts through the shortest decimal form. Otherwise 0.9 would become 0.899999976, and miss a `stop_at` of 0.9.
 fn widen(number: f32) -> f64 {
     number.to_string().parse().unwrap_or(f64::NAN)
 }

@@ -1,4 +1,4 @@
-//! Gives the scalars of event files their names and epochs, and joins those of a step into a line. No I/O.
+//! Assigns names and epochs to the scalars of event files, and joins the scalars of a step into a line. No I/O.
 //!
 //! Each tag has steps of its own: often batches for the training, and epochs for the validation. So only lines with the objective move the
 //! program's position.
@@ -11,25 +11,28 @@ use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::metric::METRIC_NAME_BYTES_MAX;
 use bonfire_domain::order::FirstEpoch;
 
-use crate::report::counting::{Counting, OF_TRAINER};
+use crate::report::counting::{Counting, TRAINER_METRIC};
 use crate::report::metrics::{MetricsLine, Note};
 
-/// How long the scalars of a step wait for a further one, and for an epoch that the last value of the objective has had, too.
+/// How long a step waits for a further scalar.
 const WAIT: Duration = Duration::from_millis(200);
+/// How long a value of the objective waits for an epoch, if the previous value had an epoch.
 const EPOCH_WAIT: Duration = Duration::from_secs(2);
 /// Number of the latest steps that a scalar can still join.
 const OPEN_STEPS: usize = 8;
-/// Maximum number of metrics, besides those that the spec names.
+/// Maximum number of metrics, besides the metrics that the spec names.
 const NAMES_MAX: usize = 10_000;
-/// The tags that contain the epoch: those of Lightning, of transformers, and of scripts.
+/// The tags that contain the epoch in Lightning, in transformers, and in scripts.
 const EPOCH_TAGS: [&str; 3] = ["epoch", "train/epoch", "Epoch"];
 /// Folders that usually have the same tags.
 const SPLITS: [&str; 6] = ["train", "validation", "val", "valid", "eval", "test"];
 
+/// A single value from an event file.
+///
 /// Times are counted from 1970.
 pub struct Scalar {
     pub folder: PathBuf,
-    /// The number of its file, and the time of the first event in that.
+    /// The number of the scalar's file, and the time of the first event in that file.
     pub file: (usize, Duration),
     pub tag: String,
     pub step: u64,
@@ -37,8 +40,9 @@ pub struct Scalar {
     pub time: Duration,
 }
 
+/// Names the scalars of event files, and groups the scalars of each step into a [`MetricsLine`].
 pub struct Lines {
-    /// Empty if there is none.
+    /// Empty if the spec has no objective.
     objective: String,
     /// The metrics that the spec names.
     wanted: BTreeSet<String>,
@@ -47,28 +51,30 @@ pub struct Lines {
     counting: Counting,
     /// The last epoch that the program has written.
     written_epoch: Option<f64>,
-    /// Whether the last value of the objective had an epoch at its step, and whether any had none before it either.
+    /// Whether the last value of the objective had an epoch at the same step.
     expects_epoch: bool,
+    /// Whether any value of the objective had no epoch, neither at the same step nor earlier.
     counts_values: bool,
     /// The step and the epoch of the last value of the objective.
     last_value: Option<(Option<u64>, f64)>,
     notes: Vec<Note>,
 }
 
+/// The source and the progress of a named metric.
 struct Metric {
     /// The folder and the tag that have this name.
     source: (PathBuf, String),
-    /// The file, step and time of its last value.
+    /// The file, step and time of the last value.
     last: Option<(usize, u64, Duration)>,
 }
 
-/// Scalars with the same step.
+/// Scalars with the same step, which wait to become a line.
 struct Step {
     step: u64,
     values: Vec<(String, f64)>,
     epoch: Option<f64>,
-    /// Keras writes its metrics as `epoch_NAME`, and their steps are epochs from 0.
-    is_of_keras: bool,
+    /// Keras writes metrics as `epoch_NAME`, and their steps are epochs from 0.
+    is_from_keras: bool,
     has_objective: bool,
     time: Duration,
     last_added: Instant,
@@ -85,7 +91,8 @@ impl Lines {
     ) -> Lines {
         let mut wanted = judged.clone();
         wanted.insert(objective.to_owned());
-        // A program may evaluate its checkpoint again. But if its steps are epochs from 0, a step like the epoch is that of the next one.
+        // A program may evaluate the checkpoint again. But if steps are epochs from 0, a step that equals the checkpoint's epoch
+        // belongs to the next epoch.
         let evaluated = |from: &Checkpoint| {
             let is_next = first_epoch == FirstEpoch::Zero && from.step == from.epoch;
             (from.value.is_some() && !is_next).then_some(from.step)
@@ -122,7 +129,7 @@ impl Lines {
         let is_free = |step: &Step| step.values.iter().all(|(known, _)| *known != name);
         let step = self.step_for(&scalar, now, is_free);
         let mut folders = SPLITS[..2].iter();
-        step.is_of_keras |=
+        step.is_from_keras |=
             scalar.tag.starts_with("epoch_") && folders.any(|name| scalar.folder.ends_with(name));
         if is_objective {
             step.has_objective = true;
@@ -131,12 +138,12 @@ impl Lines {
         step.values.push((name, scalar.value));
     }
 
-    /// That of the scalars that wait.
+    /// The time of the oldest waiting step.
     pub fn oldest_time(&self) -> Option<Duration> {
         self.steps.iter().map(|step| step.time).min()
     }
 
-    /// The lines that are complete. `is_urgent`: all are.
+    /// The lines that are complete. `is_urgent`: treat all lines as complete.
     pub fn take(&mut self, now: Instant, is_urgent: bool) -> Vec<MetricsLine> {
         let mut lines: Vec<MetricsLine> = self.notes.drain(..).map(Into::into).collect();
         while let Some(step) = self.steps.pop_front() {
@@ -198,7 +205,7 @@ impl Lines {
         Some(name)
     }
 
-    /// Whether another process has already written this step, to a file of its own in the same folder.
+    /// Whether another process has already written this step, to a separate file in the same folder.
     fn is_repeated(&mut self, name: &str, scalar: &Scalar) -> bool {
         let Some(Metric { last, .. }) = self.metrics.get_mut(name) else {
             return false;
@@ -214,14 +221,14 @@ impl Lines {
         is_repeated
     }
 
-    /// The waiting step that a scalar joins, or a new one.
+    /// The waiting step that a scalar joins, or a new step.
     fn step_for(
         &mut self,
         scalar: &Scalar,
         now: Instant,
         is_free: impl Fn(&Step) -> bool,
     ) -> &mut Step {
-        // It never goes before a value of the objective, so that these keep their order.
+        // A scalar never moves ahead of a value of the objective, so that the objective's values stay in order.
         let mut latest = self.steps.iter().enumerate().rev().take(OPEN_STEPS);
         let found = latest.find(|(_, step)| step.step == scalar.step || step.has_objective);
         let found = found.filter(|(_, step)| step.step == scalar.step && is_free(step));
@@ -231,7 +238,7 @@ impl Lines {
                 step: scalar.step,
                 values: Vec::new(),
                 epoch: None,
-                is_of_keras: false,
+                is_from_keras: false,
                 has_objective: false,
                 time: scalar.time,
                 last_added: now,
@@ -245,22 +252,22 @@ impl Lines {
         if step
             .values
             .iter()
-            .any(|(name, _)| name.ends_with(OF_TRAINER))
+            .any(|(name, _)| name.ends_with(TRAINER_METRIC))
         {
-            self.counting.take_as_they_are();
+            self.counting.count_from_one();
         }
         let written = step.epoch.map(|epoch| self.counting.count(epoch));
         self.written_epoch = written.or(self.written_epoch);
         let mut line = MetricsLine {
             step: Some(step.step),
-            epoch: written.or(step.is_of_keras.then_some(step.step as f64 + 1.0)),
+            epoch: written.or(step.is_from_keras.then_some(step.step as f64 + 1.0)),
             time: Some(step.time),
             is_beside: !step.has_objective && !self.objective.is_empty(),
             ..MetricsLine::default()
         };
         if step.has_objective {
             self.expects_epoch = written.is_some();
-            // If the first value had no epoch before it, the program writes each epoch after its value.
+            // If the first value came before any epoch, the program writes each epoch after its value.
             let earlier = self.written_epoch.filter(|_| !self.counts_values);
             let epoch = line.epoch.or(earlier);
             line.is_epoch_counted = epoch.is_none();
@@ -279,7 +286,7 @@ impl Lines {
         line
     }
 
-    /// Each value of the objective is one epoch. That is right whether its steps are epochs or batches.
+    /// Each value of the objective is one epoch. That is right whether the steps are epochs or batches.
     fn count_value(&mut self, step: u64) -> f64 {
         match self.last_value {
             // A program that gives no step has 0 each time.

@@ -1,16 +1,17 @@
-//! Notices that a program trains from its beginning although its checkpoint was restored. No I/O.
+//! Notices that a program trains from the beginning although a checkpoint was restored. No I/O.
 //!
-//! One early epoch proves nothing: a program may evaluate once before it trains, or repeat the epoch of its checkpoint. Neither do early
-//! epochs that come all at once, since a program may report the history that it has loaded.
+//! One early epoch proves nothing: a program may evaluate once before training, or repeat the epoch of the checkpoint. Neither do early
+//! epochs that come all at once, since a program may report a loaded history.
 
 use crate::report::metrics::MetricsLine;
 
+/// Detects that a resumed program ignores the restored checkpoint and trains from the beginning.
 pub struct Anew {
     /// The position of the checkpoint.
     epoch: u64,
     step: u64,
-    /// The first result in the first half of what the checkpoint has behind it, with its unit.
-    early: Option<(&'static str, f64)>,
+    /// The unit and position of the first result that lies at most halfway to the checkpoint.
+    early_result: Option<(&'static str, f64)>,
     /// Whether time has passed since then, or the program has saved.
     has_worked: bool,
 }
@@ -20,17 +21,19 @@ impl Anew {
         Anew {
             epoch,
             step,
-            early: None,
+            early_result: None,
             has_worked: false,
         }
     }
 
-    /// The next line comes some time later.
+    /// Notes that time passes before the next line.
     pub fn pause(&mut self) {
-        self.has_worked = self.early.is_some();
+        self.has_worked = self.early_result.is_some();
     }
 
-    /// Returns a warning if the line shows it. `is_result`: whether it has the objective, or any metric if there is none.
+    /// Returns a warning if the line shows that the training has restarted.
+    ///
+    /// `is_result`: whether the line has the objective, or any metric if the spec has no objective.
     pub fn add(&mut self, line: &MetricsLine, is_result: bool) -> Option<String> {
         if line.checkpoint.is_some() {
             self.pause();
@@ -41,10 +44,10 @@ impl Anew {
             None => ("step", line.step? as f64, self.step as f64),
         };
         // Epoch 0 is before the training. Step 0 may be the first epoch.
-        if self.early.is_none() && at * 2.0 <= from && (at > 0.0 || line.is_epoch_counted) {
-            self.early = Some((unit, at));
+        if self.early_result.is_none() && at * 2.0 <= from && (at > 0.0 || line.is_epoch_counted) {
+            self.early_result = Some((unit, at));
         }
-        let (first_unit, first) = self.early?;
+        let (first_unit, first) = self.early_result?;
         (self.has_worked && unit == first_unit && first < at && at <= from).then(|| format!(
             "the checkpoint of {unit} {from} was restored, but the program has begun anew with {unit} {first}: let it load the checkpoint, for example with [--resume, \"{{resume}}\"] in command, and continue its {unit}s from there"
         ))
@@ -70,7 +73,7 @@ mod tests {
             ("1 2 3 4 ; 5", false),
             ("@0 ; @400 ; @500", false),
         ] {
-            let mut anew = Anew::new(4, 400);
+            let mut detector = Anew::new(4, 400);
             let mut found = false;
             for word in script.split(' ') {
                 let line = MetricsLine {
@@ -79,8 +82,8 @@ mod tests {
                     ..MetricsLine::default()
                 };
                 match word {
-                    ";" => anew.pause(),
-                    _ => found |= anew.add(&line, true).is_some(),
+                    ";" => detector.pause(),
+                    _ => found |= detector.add(&line, true).is_some(),
                 }
             }
             assert_eq!(found, expected, "{script}");
