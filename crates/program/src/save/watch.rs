@@ -1,14 +1,14 @@
-//! Watches the files that `checkpoint.files` names, on a thread of its own, and hands over a copy of each complete checkpoint.
+//! Watches the files that `checkpoint.files` names, on a separate thread, and hands over a copy of each complete checkpoint.
 
 mod announced;
+mod candidates;
 mod copies;
 mod listing;
-mod others;
+mod members;
 mod pairing;
 mod progress;
 mod publish;
 mod ranks;
-mod rivals;
 mod timeline;
 mod writes;
 
@@ -28,12 +28,12 @@ use bonfire_runtime::protocol::container;
 use bonfire_runtime::protocol::spool::{Version, note_checkpoint};
 
 use self::announced::Announced;
+use self::candidates::Rivals;
 use self::copies::Copies;
 use self::listing::Listing;
-use self::others::Others;
+use self::members::Others;
 use self::progress::Progress;
 use self::publish::{Snapshot, Spare};
-use self::rivals::Rivals;
 use self::timeline::Timeline;
 use self::writes::{Told, Writes};
 use super::shards::delete;
@@ -42,44 +42,45 @@ use crate::report::hook::{self, Hook, Record, now};
 use crate::team::Handle;
 
 pub use self::listing::checkpoint_above;
-pub use self::others::serve;
+pub use self::members::serve;
 pub use self::pairing::Place;
 pub use self::timeline::Evaluation;
 
-/// Minimum time between two looks at the files.
-const LOOK_INTERVAL: Duration = Duration::from_millis(25);
-/// With many files, the pause is this many times as long as it takes to list them, up to `LOOK_INTERVAL_MAX`.
+/// Minimum time between two scans of the files.
+const SCAN_INTERVAL: Duration = Duration::from_millis(25);
+/// With many files, the pause is this many times as long as the listing takes, up to `SCAN_INTERVAL_MAX`.
 const PAUSE_FACTOR: u32 = 10;
-const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The copy of a complete checkpoint.
 pub struct Found {
-    /// In a folder of its own in `BONFIRE_SAVES`.
+    /// The path of the copy, in a separate folder in `BONFIRE_SAVES`.
     pub copy: PathBuf,
     /// The files in that folder when the checkpoint was complete.
     pub versions: Vec<(String, Version)>,
-    pub place: Place,
-    /// When the program began to write it, counted from 1970.
+    pub position: Place,
+    /// When the program began to write the checkpoint, counted from 1970.
     pub start: Duration,
-    /// Whether the program has ended well, and left it behind.
+    /// Whether the program has ended well and left this checkpoint behind.
     pub is_last: bool,
 }
 
 /// How a program has ended.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Exit {
-    /// It has done its work, or that of its handler for SIGTERM.
+    /// The program has finished its work, or its SIGTERM handler has finished.
     Clean,
-    /// In another way after SIGTERM, but in time. A launcher or a shell may hide that the script has saved.
+    /// The program has ended in another way after SIGTERM, but in time. A launcher or a shell may hide that the script has saved.
     AfterSignal,
     Failed,
 }
 
+/// A message from the [`Watcher`] or the hook to the watcher's thread.
 enum Event {
     Evaluated(Evaluation),
-    Moved(Duration),
+    Heading(Duration),
     Read(Duration),
-    Told(Record),
+    HookRecord(Record),
     Hurried,
     Signalled,
     Ended(Exit),
@@ -88,14 +89,15 @@ enum Event {
 /// What a program is doing with its checkpoint.
 #[derive(Clone, Copy, Default)]
 pub struct Activity {
-    /// Whether it has begun one that is not known to be complete.
+    /// Whether the program has begun a checkpoint that is not known to be complete.
     pub is_pending: bool,
-    /// Whether its saves in the background have not passed the rung. The save of the rung may then still wait in a queue.
+    /// Whether the background saves have not passed the rung. The save of the rung may then still wait in a queue.
     pub is_in_background: bool,
-    /// When it was last seen to write that, or was expected to go on with it.
+    /// When the program was last seen writing the pending checkpoint, or was last expected to write more.
     pub last_write: Option<Instant>,
 }
 
+/// The handle of the thread that watches the files. Sends the program's events to the thread, and receives complete checkpoints.
 pub struct Watcher {
     pub hook: Option<Hook>,
     events: Sender<Event>,
@@ -106,8 +108,8 @@ pub struct Watcher {
 impl Watcher {
     /// Must be called before the program starts.
     ///
-    /// - `restored`: the checkpoint from which it continues.
-    /// - `is_detached`: whether its processes may not be descendants of this one.
+    /// - `restored`: the checkpoint from which the program continues.
+    /// - `is_detached`: whether the program's processes might not be descendants of this process.
     /// - `team`: the other members; `processes`: the number of ranks on all members together.
     ///
     /// # Errors
@@ -140,9 +142,9 @@ impl Watcher {
         timeline.loop_sites = earlier.loop_sites;
         timeline.usual_values = earlier.usual_values;
         let mut folders = earlier.folders;
-        let told = events.clone();
+        let hook_events = events.clone();
         // Fails only after the program's end.
-        let on_record = move |record| drop(told.send(Event::Told(record)));
+        let on_record = move |record| drop(hook_events.send(Event::HookRecord(record)));
         let hook = start_hook(
             trial,
             program,
@@ -177,8 +179,8 @@ impl Watcher {
             writers: BTreeSet::new(),
             count: 0,
             snapshots: VecDeque::new(),
-            rivals: Rivals::new(goal),
-            has_inherited_doubt: earlier.has_assumed,
+            candidates: Rivals::new(goal),
+            has_assumed_earlier: earlier.has_assumed,
             has_continued: trial.begin.order.from.is_some(),
             last_seen: None,
             problem: String::new(),
@@ -203,16 +205,16 @@ impl Watcher {
     }
 
     /// The program has printed a new epoch or step. `time`: counted from 1970.
-    pub fn add_move(&self, time: Duration) {
-        self.send(Event::Moved(time));
+    pub fn add_heading(&self, time: Duration) {
+        self.send(Event::Heading(time));
     }
 
-    /// All that the program had reported at this time has been added.
+    /// Notes that everything that the program had reported by `time` has been added.
     pub fn set_read(&self, time: Duration) {
         self.send(Event::Read(time));
     }
 
-    /// There is an order to end the program.
+    /// Notes that there is an order to end the program.
     pub fn hurry(&self) {
         self.send(Event::Hurried);
     }
@@ -258,7 +260,7 @@ fn start_hook(
         .ok()
 }
 
-/// Those of the program on this member.
+/// The IDs of the program's processes on this member.
 fn processes(spool: &Path, is_detached: bool) -> Vec<u32> {
     if is_detached {
         container::processes(spool)
@@ -267,6 +269,7 @@ fn processes(spool: &Path, is_detached: bool) -> Vec<u32> {
     }
 }
 
+/// The state of the thread that scans the files, copies each checkpoint and pairs the checkpoint with an evaluation.
 struct Watch {
     patterns: Vec<String>,
     spool: PathBuf,
@@ -276,9 +279,9 @@ struct Watch {
     saves: PathBuf,
     goal: Goal,
     is_detached: bool,
-    /// The working directories of this start and of the earlier ones.
+    /// The working directories of this start of the program and of earlier starts.
     folders: BTreeSet<PathBuf>,
-    /// The files at the last look.
+    /// The files at the last scan.
     listing: Listing,
     announced: Announced,
     writes: Writes,
@@ -293,9 +296,9 @@ struct Watch {
     /// Number of complete checkpoints.
     count: u64,
     snapshots: VecDeque<Snapshot>,
-    rivals: Rivals<Spare>,
-    /// Whether an earlier start has assumed values. Its warning may have been lost with its worker.
-    has_inherited_doubt: bool,
+    candidates: Rivals<Spare>,
+    /// Whether an earlier start has assumed values. The warning about that may have been lost with the earlier worker.
+    has_assumed_earlier: bool,
     has_continued: bool,
     /// The last checkpoint that the program has begun.
     last_seen: Option<PathBuf>,
@@ -308,59 +311,59 @@ struct Watch {
 
 impl Watch {
     fn run(mut self, events: &Receiver<Event>) {
-        let mut next_look = Instant::now();
+        let mut next_scan = Instant::now();
         loop {
-            match events.recv_timeout(next_look.saturating_duration_since(Instant::now())) {
+            match events.recv_timeout(next_scan.saturating_duration_since(Instant::now())) {
                 Ok(Event::Evaluated(mut evaluation)) => {
                     evaluation.may_be_late |= self.progress.timeline.may_lag(evaluation.time);
-                    self.rivals.add_evaluation(evaluation);
+                    self.candidates.add_evaluation(evaluation);
                     self.progress.add_evaluation(evaluation);
                 }
-                Ok(Event::Moved(time)) => self.progress.timeline.add_heading(time),
+                Ok(Event::Heading(time)) => self.progress.timeline.add_heading(time),
                 Ok(Event::Read(time)) => self.progress.timeline.read_until = time,
-                Ok(Event::Told(record)) => self.add_record(&record),
+                Ok(Event::HookRecord(record)) => self.add_record(&record),
                 Ok(Event::Hurried) => self.progress.hurry(),
                 Ok(Event::Signalled) => self.progress.interrupt(),
                 Ok(Event::Ended(exit)) => return self.finish(exit),
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
-                    self.add_records_of_others();
+                    self.add_remote_records();
                     let time = now();
-                    let pause = self.look(true);
+                    let pause = self.scan(true);
                     self.publish(time);
-                    next_look = Instant::now() + pause;
+                    next_scan = Instant::now() + pause;
                 }
             }
         }
     }
 
-    fn add_records_of_others(&mut self) {
+    fn add_remote_records(&mut self) {
         let mut records = Vec::new();
-        if let Err(error) = self.others.renew(Some(&mut records)) {
+        if let Err(error) = self.others.refresh(Some(&mut records)) {
             self.log(&error);
         }
         records.iter().for_each(|record| self.add_record(record));
     }
 
-    fn told(&self) -> Option<Told> {
+    fn announced_save(&self) -> Option<Told> {
         self.writes.oldest().filter(|_| !self.is_polling)
     }
 
-    /// Returns the pause before the next look.
-    fn look(&mut self, is_running: bool) -> Duration {
-        self.try_look(is_running).unwrap_or_else(|error| {
+    /// Returns the pause before the next scan.
+    fn scan(&mut self, is_running: bool) -> Duration {
+        self.try_scan(is_running).unwrap_or_else(|error| {
             if error.kind() == io::ErrorKind::NotFound {
-                return LOOK_INTERVAL; // the program has deleted a file, which the next look shows
+                return SCAN_INTERVAL; // the program has deleted a file, which the next scan shows
             }
             self.log(&error);
-            LOOK_INTERVAL_MAX
+            SCAN_INTERVAL_MAX
         })
     }
 
-    fn try_look(&mut self, is_running: bool) -> io::Result<Duration> {
+    fn try_scan(&mut self, is_running: bool) -> io::Result<Duration> {
         let since = Instant::now();
         let mut listing = Listing::read_beside(&self.work, &self.patterns, &self.writers)?;
-        let pause = (since.elapsed() * PAUSE_FACTOR).clamp(LOOK_INTERVAL, LOOK_INTERVAL_MAX);
+        let pause = (since.elapsed() * PAUSE_FACTOR).clamp(SCAN_INTERVAL, SCAN_INTERVAL_MAX);
         if self.others.add_files(&mut listing)? {
             self.progress.discard_copy();
         }
@@ -369,34 +372,34 @@ impl Watch {
             self.progress.interrupt();
         }
         self.announced.set_times(&mut listing);
-        let told = self.told();
+        let status = self.announced_save();
         for later in self
             .writes
             .later_checkpoints()
             .into_iter()
-            .filter(|_| told.is_some())
+            .filter(|_| status.is_some())
         {
             listing.remove(later);
         }
         self.listing = listing;
-        self.progress.told = told;
+        self.progress.announced_save = status;
         let is_alive = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
         let has_no_failed_writer =
             self.writers.iter().all(is_alive) || self.others.has_first_ended_well();
         let may_wait = is_running && has_no_failed_writer && !self.others.misses_member();
         let copies = &self.copies;
         let others = &self.others;
-        if let Some(complete) = self.progress.look(
+        if let Some(complete) = self.progress.scan(
             &self.listing,
             now(),
             |path| copies.is_prefix(path, others),
             may_wait,
         ) {
             self.take_snapshot(complete);
-        } else if let Some(told) = told {
+        } else if let Some(status) = status {
             if self.progress.pending().is_none()
-                && (told.is_over || told.has_stepped)
-                && !told.is_unfinished
+                && (status.is_over || status.has_stepped)
+                && !status.is_unfinished
             {
                 // The script has opened a file without changing it, or has deleted its save.
                 self.skip_save();
@@ -425,8 +428,9 @@ impl Watch {
             self.show_activity(self.progress.has_just_changed());
             return Ok(pause);
         }
-        // An announced save stays as it is until the script's next write is answered, so it is only linked when it is complete.
-        if self.told().is_none() {
+        // An announced save cannot change until the script's next write is answered, so the files are only linked once the save is
+        // complete.
+        if self.announced_save().is_none() {
             self.update_copies(&path)?;
         }
         self.progress.set_copied();
@@ -435,7 +439,7 @@ impl Watch {
 
     fn show_activity(&self, is_writing: bool) {
         let mut shown = self.activity.lock().unwrap_or_else(PoisonError::into_inner);
-        shown.is_pending = self.progress.pending().is_some() || self.told().is_some();
+        shown.is_pending = self.progress.pending().is_some() || self.announced_save().is_some();
         let values = &self.progress.timeline.values;
         let is_wanted = |start| {
             values

@@ -20,16 +20,18 @@ const POSITIONS_MAX: usize = 10_000;
 const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, because the validation after it paused for five seconds. Let \
 metrics read only the final value, or call bonfire.save after the validation";
 
+/// The saver's state for `checkpoint.files`: the watcher, and the evaluations and steps that decide the step of each checkpoint.
 pub struct Watched {
     watcher: Watcher,
-    /// The position of the last evaluation, and by their steps those of the evaluations before a rung.
-    evaluated: Option<Position>,
+    /// The position of the last evaluation.
+    last_evaluated: Option<Position>,
+    /// The positions of the evaluations before a rung, by step.
     positions: BTreeMap<u64, Position>,
     /// The epoch and the step of the last evaluation, as the program has given them.
-    given: (Option<f64>, Option<u64>),
-    /// The step of the last checkpoint. The coordinator keeps only one for each step.
+    reported_position: (Option<f64>, Option<u64>),
+    /// The step of the last checkpoint. The coordinator keeps only one checkpoint for each step.
     saved_step: Option<u64>,
-    /// Whether the last value is that of a checkpoint which was written before it.
+    /// Whether the last value belongs to a checkpoint that was written before the value.
     is_value_taken: bool,
     is_hurried: bool,
     is_signalled: bool,
@@ -40,13 +42,13 @@ impl Watched {
         self.watcher.hook.as_ref()
     }
 
-    /// `saved_step`: that of the checkpoint from which the program continues.
+    /// `saved_step`: the step of the checkpoint from which the program continues.
     pub fn new(watcher: Watcher, saved_step: Option<u64>) -> Watched {
         Watched {
             watcher,
-            evaluated: None,
+            last_evaluated: None,
             positions: BTreeMap::new(),
-            given: (None, None),
+            reported_position: (None, None),
             saved_step,
             is_value_taken: false,
             is_hurried: false,
@@ -55,11 +57,11 @@ impl Watched {
     }
 }
 
-/// Counted from 1970. Without the hook, the time of the metrics file is nearer to the truth than the time at which it is read, and
-/// comes from the same clock as that of the checkpoints.
+/// When a line was reported, counted from 1970. Without the hook, the modification time of the metrics file is more accurate than the
+/// time of reading, and comes from the same clock as the times of the checkpoints.
 fn time_of(line: &MetricsLine, metrics: &Path, hook: Option<&Hook>) -> Duration {
-    let told = || hook?.time_of_offset(line.offset, line.logged.unwrap_or_else(now));
-    if let Some(time) = line.time.or_else(told).or(line.logged) {
+    let from_hook = || hook?.time_of_offset(line.offset, line.logged.unwrap_or_else(now));
+    if let Some(time) = line.time.or_else(from_hook).or(line.logged) {
         return time;
     }
     let time = fs::metadata(metrics).and_then(|file| file.modified());
@@ -80,7 +82,7 @@ impl CheckpointSaver<'_> {
         }
     }
 
-    /// Tells the watcher about a line, as the program has written it. `reports` must have had the line before.
+    /// Tells the watcher about a line, as the program has written it. `reports` must already have received the line.
     pub fn watch_line(&mut self, line: &MetricsLine, reports: &mut ReportReader<'_>) {
         let metric = &self.trial.spec.objective.metric;
         let objective = line.metrics.iter().find(|(name, _)| name == metric);
@@ -91,7 +93,7 @@ impl CheckpointSaver<'_> {
         } else if objective.is_some() || line.not_finite.contains(metric) {
             self.note_evaluation(objective.map(|(_, value)| *value), line, reports);
         } else if line.is_empty() {
-            self.note_move(line);
+            self.note_heading(line);
         }
     }
 
@@ -106,10 +108,11 @@ impl CheckpointSaver<'_> {
         let Some(watched) = &mut self.watched else {
             return;
         };
-        let given = (line.epoch, line.step);
-        let is_repeat =
-            std::mem::replace(&mut watched.given, given) == given && given != (None, None);
-        watched.evaluated = Some(position);
+        let reported_position = (line.epoch, line.step);
+        let is_repeat = std::mem::replace(&mut watched.reported_position, reported_position)
+            == reported_position
+            && reported_position != (None, None);
+        watched.last_evaluated = Some(position);
         watched
             .positions
             .extend((!reports.is_at_rung()).then_some((position.step, position)));
@@ -132,11 +135,11 @@ impl CheckpointSaver<'_> {
     }
 
     /// Must be called after the program has printed a new epoch or step without any metric.
-    fn note_move(&self, line: &MetricsLine) {
+    fn note_heading(&self, line: &MetricsLine) {
         if let Some(watched) = &self.watched {
             watched
                 .watcher
-                .add_move(time_of(line, &self.metrics_path, watched.hook()));
+                .add_heading(time_of(line, &self.metrics_path, watched.hook()));
         }
     }
 
@@ -166,16 +169,19 @@ impl CheckpointSaver<'_> {
         }
         for found in exit.map_or_else(|| watcher.take(), |exit| watcher.finish(exit)) {
             let folder = found.copy.parent().map(Path::to_owned);
-            let Some((at, value)) = self.place(&found, reports) else {
+            let Some((at, value)) = self.position_and_value(&found, reports) else {
                 folder.iter().for_each(|folder| delete(folder));
                 continue;
             };
             let value = value.filter(|_| !reports.is_cut_short(at.step));
-            if let (Place::At(own), Some(_)) = (found.place, value) {
-                self.lag.note_delay(found.start.saturating_sub(own.time));
+            if let (Place::At(evaluation), Some(_)) = (found.position, value) {
+                self.lag
+                    .note_delay(found.start.saturating_sub(evaluation.time));
                 if let Some(watched) = &mut self.watched {
-                    let is_newest = watched.evaluated.is_some_and(|last| last.step == at.step);
-                    watched.is_value_taken = is_newest && own.time > found.start;
+                    let is_newest = watched
+                        .last_evaluated
+                        .is_some_and(|last| last.step == at.step);
+                    watched.is_value_taken = is_newest && evaluation.time > found.start;
                 }
             }
             self.lag.add_checkpoint(at.step);
@@ -188,18 +194,18 @@ impl CheckpointSaver<'_> {
         }
     }
 
-    /// The position and the value of a checkpoint. `None` if it is not kept.
-    fn place(
+    /// The position and the value of a checkpoint. `None` if the checkpoint is not kept.
+    fn position_and_value(
         &mut self,
         found: &Found,
         reports: &mut ReportReader<'_>,
     ) -> Option<(Position, Option<f64>)> {
         let watched = self.watched.as_mut()?;
-        let after = match found.place {
-            // Without an objective, no value has to be at the same step, so any free one will do.
-            place if self.trial.spec.objective.metric.is_empty() => {
+        let after = match found.position {
+            // Without an objective, no value has to be at the same step, so any free step will do.
+            position if self.trial.spec.objective.metric.is_empty() => {
                 let free = watched.saved_step.map_or(0, |used| used + 1);
-                let mut at = match place {
+                let mut at = match position {
                     Place::At(at) => at.position,
                     Place::After(_) | Place::Start => reports.current_position(),
                 };
@@ -216,7 +222,8 @@ impl CheckpointSaver<'_> {
                 self.is_saved_at_rung |= at.is_at_rung;
                 return Some((at.position, at.value));
             }
-            // The program repeats the step of its restored checkpoint. With the next step, this save would push each later one off its value.
+            // The program repeats the step of its restored checkpoint. With the next step, this save would push each later save off its
+            // value.
             Place::At(at)
                 if Some(at.position.step) == watched.saved_step
                     && self.checkpoint_count == 0
@@ -226,11 +233,11 @@ impl CheckpointSaver<'_> {
             }
             Place::At(at) => Some(at.position.step),
             Place::After(step) => step,
-            // It must not take the step of the first value from the checkpoint that follows.
+            // An untrained checkpoint must not take the step of the first value from the checkpoint that follows.
             Place::Start
                 if watched.saved_step.is_none()
                     && !reports.may_report_step_zero()
-                    && watched.evaluated.is_none_or(|at| at.step > 0) =>
+                    && watched.last_evaluated.is_none_or(|at| at.step > 0) =>
             {
                 watched.saved_step = Some(0);
                 reports.reserve_step(0);
@@ -244,8 +251,9 @@ impl CheckpointSaver<'_> {
             Place::Start if found.is_last => None,
             Place::Start => return None,
         };
-        let evaluated_step = watched.evaluated.map(|at| at.step);
-        // The program has been evaluated since. The checkpoint needs a free step before the next evaluation, if need be that of the last.
+        let evaluated_step = watched.last_evaluated.map(|at| at.step);
+        // The program has been evaluated since. The checkpoint needs a free step before the next evaluation.
+        // If necessary, the checkpoint takes the step of the preceding evaluation.
         if after != evaluated_step && (reports.is_at_rung() || !found.is_last) {
             let before = *watched.positions.get(&after?)?;
             let next = watched

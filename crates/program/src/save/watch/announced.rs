@@ -13,7 +13,7 @@ use crate::report::hook::{Change, Fact, Record, Write, now};
 pub(super) struct Announced {
     /// The last announcement of each file or folder, until its save is complete.
     times: BTreeMap<PathBuf, Duration>,
-    /// All files at the last look, and the announced versions among them.
+    /// All files at the last scan, and the announced versions among them.
     seen: Files,
     versions: Files,
 }
@@ -30,13 +30,13 @@ impl Announced {
         self.versions.contains_key(path)
     }
 
-    /// Gives files the time of their announcement. Their own time may have only whole seconds, and changes with each hard link.
+    /// Gives files the time of their announcement. The file system's time may have only whole seconds, and changes with each hard link.
     pub fn set_times(&mut self, listing: &mut Listing) {
         let earlier = std::mem::take(&mut self.versions);
         let seen = std::mem::replace(&mut self.seen, listing.files.clone());
-        for (path, stamp) in &mut listing.files {
+        for (path, fingerprint) in &mut listing.files {
             let announced = match seen.get(path) {
-                Some(seen) if seen.version() == stamp.version() => earlier.get(path).copied(),
+                Some(seen) if seen.version() == fingerprint.version() => earlier.get(path).copied(),
                 _ => {
                     let time = path
                         .ancestors()
@@ -45,12 +45,12 @@ impl Announced {
                     time.map(|time| Stamp {
                         changed: *time,
                         age: Duration::ZERO,
-                        ..*stamp
+                        ..*fingerprint
                     })
                 }
             };
             if let Some(announced) = announced {
-                *stamp = announced;
+                *fingerprint = announced;
                 self.versions.insert(path.clone(), announced);
             }
         }
@@ -65,7 +65,7 @@ impl Watch {
             Fact::Value {
                 number: Some(number),
                 ..
-            } if record.author.process.0 == 0 => self.rivals.add_printed(*number, record.time),
+            } if record.author.process.0 == 0 => self.candidates.add_printed(*number, record.time),
             Fact::Write(write) => {
                 if !self.is_polling {
                     self.add_write(write, record);
@@ -77,7 +77,8 @@ impl Watch {
                             .path
                             .as_ref()
                             .and_then(|path| self.announced.seen.get_mut(path));
-                        seen.into_iter().for_each(|stamp| stamp.inode = inode);
+                        seen.into_iter()
+                            .for_each(|fingerprint| fingerprint.inode = inode);
                     }
                     Ok(None) => {}
                     Err(error) => self.log(&error),
@@ -88,12 +89,12 @@ impl Watch {
     }
 
     fn add_write(&mut self, write: &Write, record: &Record) {
-        // A look at a large folder before each of its files would be slow, and sizes only matter if a save may end here.
+        // A scan of a large folder before each write would be slow, and sizes only matter if a save may end here.
         if self
             .writes
             .may_end_before(write, record, &self.progress.timeline)
         {
-            self.look(true);
+            self.scan(true);
             self.writes.end_before(
                 write,
                 record,
@@ -123,19 +124,22 @@ impl Watch {
 
     pub(super) fn complete_ended_saves(&mut self, is_running: bool) {
         let mut last = None;
-        while let Some(told) = self.told().filter(|told| {
-            (told.is_over || told.has_stepped) && !told.is_unfinished && last != Some(told.moment)
+        while let Some(status) = self.announced_save().filter(|status| {
+            (status.is_over || status.has_stepped)
+                && !status.is_unfinished
+                && last != Some(status.timing)
         }) {
-            last = Some(told.moment);
-            // The first look finds the files closed, and the second one finds them unchanged.
-            self.look(is_running);
-            self.look(is_running);
+            last = Some(status.timing);
+            // The first scan finds the files closed, and the second scan finds them unchanged.
+            self.scan(is_running);
+            self.scan(is_running);
         }
     }
 
     /// Gives up the oldest announced save.
     pub(super) fn skip_save(&mut self) {
-        self.progress.skip(self.told().map(|told| told.moment));
+        self.progress
+            .skip(self.announced_save().map(|status| status.timing));
         self.forget_save();
     }
 

@@ -1,4 +1,4 @@
-//! Keeps copies of a program's checkpoint files, which it may overwrite at any time. Each version of a file is copied once.
+//! Keeps copies of a program's checkpoint files, which the program may overwrite at any time. Each version of a file is copied once.
 //!
 //! If the hook announces the writes of a file, a hard link takes the place of the copy. The program gets a new file before its next write.
 
@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use bonfire_runtime::machine::written::FileId;
 
 use super::listing::{Files, Listing, Stamp};
-use super::others::Others;
+use super::members::Others;
 use super::ranks;
 use crate::folder::{BESIDE, Origin, link_file};
 use crate::report::hook::{Change, Write};
@@ -24,6 +24,7 @@ const COMPARED_BYTES: u64 = 4096;
 /// Name of a checkpoint that has a file or folder for each process.
 const PARTS: &str = "ranks";
 
+/// A folder with copies of, or hard links to, the files of the newest checkpoint and the files that are saved with that checkpoint.
 pub(super) struct Copies {
     work: PathBuf,
     folder: PathBuf,
@@ -73,16 +74,17 @@ impl Copies {
         chosen.extend(of_ranks);
         chosen.extend(listing.others.iter().map(PathBuf::as_path));
         let is_chosen = |path: &Path| chosen.iter().any(|chosen| path.starts_with(chosen));
-        for (path, stamp) in self.files.clone() {
-            if !is_chosen(&path) || listing.files.get(&path) != Some(&stamp) {
+        for (path, fingerprint) in self.files.clone() {
+            if !is_chosen(&path) || listing.files.get(&path) != Some(&fingerprint) {
                 let kept = Stamp::of(&fs::metadata(self.folder.join(&path))?);
-                self.avoids_links |= kept.inode == stamp.inode && kept.version() != stamp.version();
-                // Writing into it would change a checkpoint that has a link to it.
+                self.avoids_links |=
+                    kept.inode == fingerprint.inode && kept.version() != fingerprint.version();
+                // Writing into the old copy would change a checkpoint that links to the copy.
                 fs::remove_file(self.folder.join(&path))?;
                 self.files.remove(&path);
             }
         }
-        for (path, stamp) in &listing.files {
+        for (path, fingerprint) in &listing.files {
             if is_chosen(path) && !self.files.contains_key(path) {
                 let copy = with_parent(self.folder.join(path))?;
                 if !(may_link(path)
@@ -90,15 +92,17 @@ impl Copies {
                     && self.link(path, &copy).unwrap_or(false))
                 {
                     others.copy(&self.work, path, &copy)?;
-                    File::open(&copy)?.set_modified(SystemTime::UNIX_EPOCH + stamp.modified)?;
+                    File::open(&copy)?
+                        .set_modified(SystemTime::UNIX_EPOCH + fingerprint.modified)?;
                 }
-                self.files.insert(path.clone(), *stamp);
+                self.files.insert(path.clone(), *fingerprint);
             }
         }
         Ok(())
     }
 
-    /// Returns whether the file is the trial's alone. Others may write to one behind a symbolic link, or with a further name.
+    /// Links a file if only this trial can write the file, and returns whether the link was made. Other programs may write to a file
+    /// that is behind a symbolic link or has a second name.
     fn link(&mut self, path: &Path, to: &Path) -> io::Result<bool> {
         let from = self.work.canonicalize()?.join(path);
         let file = fs::metadata(&from)?;
@@ -145,7 +149,10 @@ impl Copies {
 
     /// Whether a file seems to begin with its copy.
     pub fn is_prefix(&self, path: &Path, others: &Others) -> bool {
-        let end = self.files.get(path).map_or(0, |stamp| stamp.bytes);
+        let end = self
+            .files
+            .get(path)
+            .map_or(0, |fingerprint| fingerprint.bytes);
         let start = end.saturating_sub(COMPARED_BYTES);
         let read = |folder: &Path| {
             let mut bytes = vec![0; (end - start) as usize];
@@ -158,9 +165,9 @@ impl Copies {
         read(&self.folder) == others.read(&self.work, path, start, end - start).ok()
     }
 
-    /// Arranges the copies in a new folder, as `bonfire.save` does. Returns the path of the checkpoint in it.
+    /// Arranges the copies in a new folder, as `bonfire.save` does. Returns the path of the checkpoint in that folder.
     ///
-    /// - `parts`: the checkpoint, and the files or folders of the other processes that belong to it.
+    /// - `parts`: the checkpoint, and the files or folders of the other processes that belong to the checkpoint.
     ///
     /// # Errors
     /// The disk is full.

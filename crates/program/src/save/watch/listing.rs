@@ -15,28 +15,29 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of files that match.
 const FILES_MAX: usize = 10_000;
 
-/// By their paths in the working directory.
+/// The fingerprints of files, by path in the working directory.
 pub(super) type Files = BTreeMap<PathBuf, Stamp>;
 
-/// Changes whenever the content of a file does. Times are counted from 1970.
+/// Metadata that changes whenever the content of a file does. Times are counted from 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
     pub inode: u64,
     pub bytes: u64,
     pub modified: Duration,
-    /// The last change of the inode, for example by a rename. Programs cannot set it.
+    /// The last change of the inode, for example by a rename. Programs cannot set this time.
     pub changed: Duration,
-    /// From the creation of the inode to that change. Zero if the file system does not know it.
+    /// From the creation of the inode to that change. Zero if the file system does not know the creation time.
     pub age: Duration,
 }
 
+/// The result of one scan: the files and folders that match the patterns of `checkpoint.files`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Listing {
     /// The files and folders that match the first pattern.
     pub checkpoints: BTreeSet<PathBuf>,
-    /// Those that match the other patterns.
+    /// The files and folders that match the other patterns.
     pub others: BTreeSet<PathBuf>,
-    /// All files among and in them.
+    /// All matching files, and all files in matching folders.
     pub files: Files,
     /// Whether one of the other patterns matches nothing.
     #[serde(default)]
@@ -47,12 +48,12 @@ pub(super) struct Listing {
 }
 
 impl Stamp {
-    /// All that a new link or name leaves as it is.
+    /// The fields that a new link or a rename does not change.
     pub fn version(&self) -> (u64, u64, Duration) {
         (self.inode, self.bytes, self.modified)
     }
 
-    /// For a file on NFS that is being written.
+    /// The fingerprint of a file on NFS that is being written.
     fn preliminary(path: &Path) -> Option<Stamp> {
         let file = written::cached(path)?;
         let [modified, changed] = [file.stx_mtime, file.stx_ctime]
@@ -90,7 +91,7 @@ impl Listing {
         Listing::read_beside(work, patterns, &BTreeSet::new())
     }
 
-    /// Like [`Listing::read`], but does not slow down these processes while they write.
+    /// Like [`Listing::read`], but does not slow down the writes of the processes in `writers`.
     pub fn read_beside(
         work: &Path,
         patterns: &[String],
@@ -101,7 +102,7 @@ impl Listing {
             .filter(|_| machine::is_on(work, &[machine::NFS]));
         let open: BTreeSet<FileId> = writers.flat_map(|pid| written::by_process(*pid)).collect();
         let mut listing = Listing::default();
-        // The program may save meanwhile. With the checkpoints last, a file such as `latest` is never listed without the one that it names.
+        // The program may save meanwhile. With the checkpoints last, a file such as `latest` is never listed without its checkpoint.
         for (i, pattern) in patterns.iter().enumerate().rev() {
             let mut found = BTreeSet::new();
             find(work, PathBuf::new(), &parts_of(pattern), &mut found);
@@ -128,22 +129,23 @@ impl Listing {
         let changed = self
             .files
             .iter()
-            .filter(|(path, stamp)| earlier.get(*path) != Some(*stamp));
-        let changed =
-            changed.filter_map(|(path, stamp)| Some((stamp.changed, self.checkpoint_of(path)?)));
+            .filter(|(path, fingerprint)| earlier.get(*path) != Some(*fingerprint));
+        let changed = changed.filter_map(|(path, fingerprint)| {
+            Some((fingerprint.changed, self.checkpoint_of(path)?))
+        });
         changed.max().map(|(_, checkpoint)| checkpoint)
     }
 
     /// Whether any file is new or was written since `earlier`.
     pub fn has_changed(&self, earlier: &Files) -> bool {
         let mut files = self.files.iter();
-        files.any(|(path, stamp)| earlier.get(path) != Some(stamp))
+        files.any(|(path, fingerprint)| earlier.get(path) != Some(fingerprint))
     }
 
     /// The checkpoints with any change since `earlier`.
     pub fn all_changed(&self, earlier: &Files) -> BTreeSet<&Path> {
         let files = self.files.iter();
-        let changed = files.filter(|(path, stamp)| earlier.get(*path) != Some(*stamp));
+        let changed = files.filter(|(path, fingerprint)| earlier.get(*path) != Some(*fingerprint));
         changed
             .filter_map(|(path, _)| self.checkpoint_of(path))
             .collect()
@@ -152,8 +154,12 @@ impl Listing {
     /// The checkpoints, from the newest to the oldest.
     pub fn by_age(&self) -> Vec<&Path> {
         let files = self.files.iter();
-        let files = files.filter_map(|(path, stamp)| {
-            Some((stamp.modified, stamp.changed, self.checkpoint_of(path)?))
+        let files = files.filter_map(|(path, fingerprint)| {
+            Some((
+                fingerprint.modified,
+                fingerprint.changed,
+                self.checkpoint_of(path)?,
+            ))
         });
         let mut files: Vec<_> = files.collect();
         files.sort_unstable();
@@ -172,7 +178,7 @@ impl Listing {
             .map(PathBuf::as_path)
     }
 
-    /// Those of these processes that have one of the files open for writing.
+    /// The processes among `processes` that have a listed file open for writing.
     pub fn writers(&self, work: &Path, processes: Vec<u32>) -> Vec<u32> {
         let files: BTreeSet<FileId> = self
             .files
@@ -191,7 +197,7 @@ fn parts_of(pattern: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Whether a wildcard leaves out a name, because it is that of a temporary file.
+/// Whether a wildcard leaves out a name, because the name belongs to a temporary file.
 fn is_draft(part: &str, name: &str) -> bool {
     (name.starts_with('.') && !part.starts_with('.')) || name.contains(".orbax-checkpoint-tmp")
 }
@@ -269,7 +275,7 @@ fn add_files(
     let alone = walk.is_none().then_some(top);
     let entries = walk.into_iter().flatten().flatten();
     for path in entries.map(ignore::DirEntry::into_path).chain(alone) {
-        let stamp = if is_open(&path) {
+        let fingerprint = if is_open(&path) {
             listing.has_open_file = true;
             Stamp::preliminary(&path)
         } else {
@@ -279,8 +285,8 @@ fn add_files(
                 .as_ref()
                 .map(Stamp::of)
         };
-        if let (Some(stamp), Ok(path)) = (stamp, path.strip_prefix(root)) {
-            listing.files.insert(path.to_owned(), stamp);
+        if let (Some(fingerprint), Ok(path)) = (fingerprint, path.strip_prefix(root)) {
+            listing.files.insert(path.to_owned(), fingerprint);
         }
         if listing.files.len() > FILES_MAX {
             return Err(io::Error::other(format!(

@@ -1,8 +1,8 @@
 //! Decides which value a checkpoint has. No I/O.
 //!
 //! A value and a save with no optimiser step between them belong to the same weights. Where no steps are seen, the value is assumed, and
-//! `rivals.rs` keeps what would be the best checkpoint otherwise. Do not refine that assumption with further rules about times: the answer
-//! to a script that it misreads is `bonfire.save`.
+//! `candidates.rs` keeps what would be the best checkpoint otherwise. Do not refine that assumption with further rules about times:
+//! a script for which the assumption is wrong should call `bonfire.save`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const VALIDATION_FACTOR: u32 = 5;
 /// fraction of the time before the save.
 const AT_ONCE: Duration = Duration::from_millis(50);
 const AT_ONCE_FACTOR: u32 = 50;
-/// A running mean with as many values as the one before is taken as final if no further one has come for this long.
+/// A running mean with as many values as the previous mean is taken as final if no further value has come for this long.
 const MEAN_PAUSE: Duration = Duration::from_secs(5);
 /// Without an objective: how long the first checkpoint waits for a line that may never come.
 const LINE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -23,20 +23,21 @@ const LINE_WAIT_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Place {
     At(Evaluation),
-    /// Somewhere after the evaluation of this step, or before the first one.
+    /// Somewhere after the evaluation of this step, or before the first evaluation.
     After(Option<u64>),
     /// Before the program has trained.
     Start,
 }
 
+/// The result of pairing a save with the evaluations: the checkpoint's position, and whether that position is certain.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Pair {
-    pub place: Place,
+    pub position: Place,
     /// Whether the checkpoint may also belong to another evaluation.
     pub is_assumed: bool,
 }
 
-/// The place of the oldest save that has none. `None` while that depends on what the program does next.
+/// The position of the oldest unpaired save. `None` while the position depends on what the program does next.
 ///
 /// - `next`: the following save, if it has begun.
 /// - `now`: `Duration::MAX` after the program's end.
@@ -46,7 +47,7 @@ pub(super) fn pair(
     next: Option<Moment>,
     now: Duration,
 ) -> Option<Pair> {
-    let case = Case {
+    let context = Case {
         timeline,
         save,
         next,
@@ -61,34 +62,36 @@ pub(super) fn pair(
         .previous
         .iter()
         .chain(&next)
-        .any(|other| other.known == save.known);
+        .any(|other| other.steps_and_site == save.steps_and_site);
     let knows_lines = timeline.values.back().is_none_or(|last| !last.may_be_late);
-    match save.known {
-        _ if !timeline.has_objective && case.is_within_epoch() => {
-            Some(case.with(case.before, false))
+    match save.steps_and_site {
+        _ if !timeline.has_objective && context.is_within_epoch() => {
+            Some(context.pair_with(context.before, false))
         }
         Some((steps, site)) if timeline.step_count() > 0 && knows_lines && !has_twin => {
-            case.by_steps(steps, site)
+            context.by_steps(steps, site)
         }
-        _ => case.assume(),
+        _ => context.assume(),
     }
 }
 
+/// One save that needs a position, and the surrounding events that decide the position.
 struct Case<'a> {
     timeline: &'a Timeline,
     save: Moment,
     next: Option<Moment>,
     /// See [`Timeline::horizon`].
     horizon: Duration,
+    /// The last evaluation up to the start of the save.
     before: Option<&'a Evaluation>,
 }
 
 impl<'a> Case<'a> {
-    fn with(&self, own: Option<&Evaluation>, is_assumed: bool) -> Pair {
-        let own = own.or(self.before.filter(|_| !self.timeline.has_objective));
+    fn pair_with(&self, paired: Option<&Evaluation>, is_assumed: bool) -> Pair {
+        let paired = paired.or(self.before.filter(|_| !self.timeline.has_objective));
         let after = Place::After(self.before.map(|value| value.position.step));
         Pair {
-            place: own.map_or(after, |own| Place::At(*own)),
+            position: paired.map_or(after, |paired| Place::At(*paired)),
             is_assumed,
         }
     }
@@ -96,21 +99,25 @@ impl<'a> Case<'a> {
     fn is_taken(&self, value: &Evaluation) -> bool {
         self.timeline
             .last_pair
-            .is_some_and(|(_, own)| own.time >= value.time)
+            .is_some_and(|(_, paired)| paired.time >= value.time)
     }
 
-    /// Without an objective: whether the program names each epoch while it trains it, by a heading or by many lines.
+    /// Without an objective: whether the program names each epoch during that epoch, by a heading or by many lines.
     fn is_within_epoch(&self) -> bool {
         let lines = &self.timeline.values;
         let epoch = self.before.map(|line| line.position.epoch);
-        let mut own = lines
+        let mut epoch_lines = lines
             .iter()
             .filter(|line| Some(line.position.epoch) == epoch);
-        own.next().zip(self.before).is_some_and(|(first, last)| {
-            let is_heading = first.value.is_none() && !self.is_taken(first);
-            is_heading
-                || last.time.saturating_sub(first.time) > self.save.start.saturating_sub(last.time)
-        })
+        epoch_lines
+            .next()
+            .zip(self.before)
+            .is_some_and(|(first, last)| {
+                let is_heading = first.value.is_none() && !self.is_taken(first);
+                is_heading
+                    || last.time.saturating_sub(first.time)
+                        > self.save.start.saturating_sub(last.time)
+            })
     }
 
     fn by_steps(&self, steps: u64, site: i64) -> Option<Pair> {
@@ -132,13 +139,13 @@ impl<'a> Case<'a> {
         {
             values.retain(|value| !timeline.loads.has_any(span(value).0, span(value).1));
         }
-        // A new optimiser separates a save from a value, unless no value would be left: then it has trained a probe.
+        // A new optimiser separates a save from a value, unless no value would be left: then the optimiser has trained a probe.
         let is_near = |value: &&Evaluation| !timeline.asides.has_any(span(value).0, span(value).1);
         let is_assumed = !values.is_empty() && !values.iter().any(is_near);
         values.retain(|value| is_assumed || is_near(value));
         // Of two saves without a step between them, the first has the weights as they were trained.
         if values.iter().any(|value| self.is_taken(value)) {
-            return Some(self.with(None, false));
+            return Some(self.pair_with(None, false));
         }
         let count_before = |time| {
             Some(values.partition_point(|value| value.time <= time)).filter(|count| *count > 0)
@@ -162,13 +169,13 @@ impl<'a> Case<'a> {
             count = count.min(usual.unwrap_or(count));
         }
         Some(match values[..count].last() {
-            Some(own) => self.with(Some(own), is_assumed),
+            Some(paired) => self.pair_with(Some(paired), is_assumed),
             None if steps == 0 => Pair {
-                place: Place::Start,
+                position: Place::Start,
                 is_assumed: false,
             },
             // Until a pair is known, steps may always separate this program's saves from its values.
-            None => self.with(
+            None => self.pair_with(
                 None,
                 timeline.usual_values.is_none() || timeline.lacks_line(next_step.unwrap_or(start)),
             ),
@@ -214,7 +221,7 @@ impl<'a> Case<'a> {
             timeline.has_objective || timeline.saves_first() == Some(true) || wait < LINE_WAIT_MAX;
         let may_come = following.is_none() && !trains_on && self.horizon < limit && expects_line;
 
-        // Whether a value belongs to the save that it follows by `wait`, if another save or value is `other` away.
+        // Whether a value belongs to the save that ended `wait` earlier, if another save or value is `other` away.
         let is_later = |other: Duration, saves_first: bool| {
             if saves_first {
                 wait <= AT_ONCE.max(other.saturating_mul(VALIDATION_FACTOR))
@@ -229,7 +236,7 @@ impl<'a> Case<'a> {
             .unwrap_or(before.is_none() || is_initial);
         let prefers_later =
             (after.is_some() || may_come) && (before.is_none() || is_later(gap, saves_first));
-        let mut own = before;
+        let mut paired = before;
         if prefers_later {
             let last = self.last_of_mean(after?, limit)?;
             // The next save competes for this value, unless a heading comes first.
@@ -240,47 +247,47 @@ impl<'a> Case<'a> {
             let is_own = match rest {
                 Duration::MAX => saves_first || has_trained || is_later(gap, false),
                 _ if is_split(last.time, rest) => true,
-                // It is untrained, unless the time since the start was enough for an epoch like the next one.
+                // The checkpoint is untrained, unless the time since the start was enough for an epoch like the next epoch.
                 _ if is_near_start && !has_trained => {
                     rest == limit && to_next <= gap * 3 / 2 && is_later(to_next, true)
                 }
                 _ => is_later(to_next, saves_first) || (last.may_be_late && wait < to_next),
             };
             if is_own {
-                own = Some(last);
+                paired = Some(last);
             } else if self.horizon < limit {
                 return None;
             }
         }
-        let distance = if own == before { gap } else { wait };
+        let distance = if paired == before { gap } else { wait };
         let has_time_to_train =
             start > timeline.previous.map_or(timeline.started, |save| save.end) + DELAY_MAX;
-        // A value amid the writes proves nothing: a file such as `best.pt` after it may begin the next save.
-        let is_adjacent = own.is_some_and(|own| own.time <= start || own.time >= end)
+        // A value amid the writes proves nothing: a file such as `best.pt` after the value may begin the next save.
+        let is_adjacent = paired.is_some_and(|paired| paired.time <= start || paired.time >= end)
             && distance <= DELAY_MAX
             && has_time_to_train;
         // After an early save, a heading may also stand between each save and its validation.
         let has_headings = is_split(Duration::ZERO, until) && !timeline.has_untrained_save;
         let may_be_late = timeline.values.back().is_none_or(|last| last.may_be_late)
             || timeline.lacks_line(until);
-        // Another thread or process has written it while the training went on, so its weights may be of any age.
-        let is_undated = self.save.known.is_none() && timeline.step_count() > 0;
-        let mut pair = self.with(
-            own,
+        // Another thread or process has written the save while the training went on, so the weights may be of any age.
+        let is_undated = self.save.steps_and_site.is_none() && timeline.step_count() > 0;
+        let mut pair = self.pair_with(
+            paired,
             may_be_late || is_undated || !(is_adjacent || has_headings),
         );
-        if own.is_none()
+        if paired.is_none()
             && self.before.is_none()
             && timeline.previous.is_none()
             && !has_trained
             && (trains_on || after.is_some() || gap < wait)
         {
-            pair.place = Place::Start;
+            pair.position = Place::Start;
         }
         Some(pair)
     }
 
-    /// The last value of a running mean that begins with `first`. `None` while a further one may come before `limit`.
+    /// The last value of a running mean that begins with `first`. `None` while a further value may come before `limit`.
     fn last_of_mean(&self, first: &'a Evaluation, limit: Duration) -> Option<&'a Evaluation> {
         let values = &self.timeline.values;
         let index = values.iter().position(|value| std::ptr::eq(value, first))?;

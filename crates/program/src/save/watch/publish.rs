@@ -19,7 +19,7 @@ or validations lag behind, or if a pipe or a buffer delays the values. To make i
 const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
 the trial continues without that value. To avoid that, save after the validation";
 
-/// A checkpoint in a folder of its own, which is deleted with it.
+/// The path of a checkpoint's copy in a separate folder. Dropping the value deletes the folder.
 pub(super) struct Spare(PathBuf);
 
 impl Drop for Spare {
@@ -28,9 +28,9 @@ impl Drop for Spare {
     }
 }
 
-/// A complete checkpoint that waits for its place.
+/// A complete checkpoint whose position in the training is not known yet.
 pub(super) struct Snapshot {
-    moment: Moment,
+    timing: Moment,
     copy: Spare,
     origin: Origin,
     versions: Vec<(String, Version)>,
@@ -47,8 +47,8 @@ impl Watch {
         self.forget_save();
     }
 
-    fn snapshot(&mut self, Complete { path, moment }: Complete) -> io::Result<Snapshot> {
-        if self.told().is_some() {
+    fn snapshot(&mut self, Complete { path, timing }: Complete) -> io::Result<Snapshot> {
+        if self.announced_save().is_some() {
             self.update_copies(&path)?;
         }
         let parts = self.progress.last_parts().to_vec();
@@ -64,7 +64,7 @@ impl Watch {
         let copy = Spare(self.copies.arrange(&origin, &parts, &folder)?);
         self.others.report_saved(self.copies.files(), &parts);
         Ok(Snapshot {
-            moment,
+            timing,
             copy,
             origin,
             versions: versions_below(&folder),
@@ -81,23 +81,23 @@ impl Watch {
             .chain(waiting)
             .map(PathBuf::as_path)
             .collect();
-        let is_told = self.told().is_some();
+        let is_announced = self.announced_save().is_some();
         // A linked file is replaced before the next write, which must not happen to a file of the user.
         let may_link =
-            |path: &Path| is_told && self.work == self.private && self.announced.has(path);
+            |path: &Path| is_announced && self.work == self.private && self.announced.has(path);
         self.copies
             .update(&self.listing, checkpoint, &best, &self.others, may_link)
     }
 
-    /// Hands over the checkpoints whose place is known. `now`: `Duration::MAX` after the program's end.
+    /// Hands over the checkpoints whose position is known. `now`: `Duration::MAX` after the program's end.
     pub(super) fn publish(&mut self, now: Duration) {
-        self.progress.told = self.told();
-        while let Some((moment, pair)) = self.progress.take_pair(now) {
-            let is_own = self
+        self.progress.announced_save = self.announced_save();
+        while let Some((timing, pair)) = self.progress.take_pair(now) {
+            let has_snapshot = self
                 .snapshots
                 .front()
-                .is_some_and(|snapshot| snapshot.moment == moment);
-            let snapshot = is_own.then(|| self.snapshots.pop_front()).flatten();
+                .is_some_and(|snapshot| snapshot.timing == timing);
+            let snapshot = has_snapshot.then(|| self.snapshots.pop_front()).flatten();
             let Some((
                 Snapshot {
                     mut copy,
@@ -114,7 +114,7 @@ impl Watch {
             if self.progress.timeline.has_objective {
                 if let Place::At(Evaluation {
                     value: Some(value), ..
-                }) = pair.place
+                }) = pair.position
                     && self
                         .best
                         .as_ref()
@@ -122,11 +122,11 @@ impl Watch {
                 {
                     self.best = Some((origin.path.clone(), value));
                 }
-                self.rivals.add_save(moment.start, &pair, || {
-                    let spare = Spare(folder.with_extension("rival").join(copy.0.file_name()?));
-                    copy_with(&folder, spare.0.parent()?, &link_file).ok()?;
-                    delete(&spare.0.with_file_name(BESIDE));
-                    Some(spare)
+                self.candidates.add_save(timing.start, &pair, || {
+                    let candidate = Spare(folder.with_extension("rival").join(copy.0.file_name()?));
+                    copy_with(&folder, candidate.0.parent()?, &link_file).ok()?;
+                    delete(&candidate.0.with_file_name(BESIDE));
+                    Some(candidate)
                 });
             }
             let timeline = &self.progress.timeline;
@@ -135,7 +135,7 @@ impl Watch {
             origin.loop_sites = timeline.loop_sites.clone();
             origin.usual_values = timeline.usual_values;
             origin.folders = self.folders.clone();
-            origin.has_assumed = self.rivals.has_assumed;
+            origin.has_assumed = self.candidates.has_assumed;
             if let Err(error) = origin.write(&folder.join(BESIDE)) {
                 self.log(&error);
                 continue;
@@ -146,19 +146,19 @@ impl Watch {
             let _ = self.found.send(Found {
                 copy,
                 versions,
-                place: pair.place,
-                start: moment.start,
+                position: pair.position,
+                start: timing.start,
                 is_last,
             });
         }
     }
 
     pub(super) fn finish(&mut self, exit: Exit) {
-        self.add_records_of_others();
+        self.add_remote_records();
         self.complete_ended_saves(false);
-        // The first look may copy, and the second one checks the copy.
-        self.look(false);
-        self.look(false);
+        // The first scan may copy, and the second scan checks the copy.
+        self.scan(false);
+        self.scan(false);
         // After an unclear end, only the size of an earlier checkpoint shows that this one is complete.
         let may_count =
             exit == Exit::Clean || (exit == Exit::AfterSignal && self.progress.knows_size());
@@ -172,14 +172,16 @@ impl Watch {
         }
         self.progress.timeline.read_until = Duration::MAX;
         self.publish(Duration::MAX);
-        let rivals = self
-            .rivals
+        let candidates = self
+            .candidates
             .finish(exit == Exit::Clean && !self.progress.is_signalled());
-        if self.progress.timeline.has_objective && (rivals.is_some() || self.has_inherited_doubt) {
+        if self.progress.timeline.has_objective
+            && (candidates.is_some() || self.has_assumed_earlier)
+        {
             self.outbox.warn("checkpoint-order", ASSUMED);
         }
-        for (distance, copy) in rivals.unwrap_or_default() {
-            // From the working directory, it becomes an artifact.
+        for (distance, copy) in candidates.unwrap_or_default() {
+            // From the working directory, the candidate becomes an artifact.
             let mut folder = self.private.join(RIVAL);
             folder.extend((distance > 0).then(|| format!("{distance}-before")));
             let to = folder.join(copy.0.file_name().unwrap_or_default());
@@ -189,7 +191,7 @@ impl Watch {
         }
         for path in self
             .progress
-            .further_changes()
+            .changed_extra_files()
             .filter(|_| exit != Exit::Clean)
         {
             eprintln!("the last version of {} may be incomplete", path.display());

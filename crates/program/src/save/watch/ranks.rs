@@ -2,20 +2,20 @@
 
 use std::path::Path;
 
-/// Words before a number that say what it counts.
+/// Words before a number that say what the number counts.
 const RANK_WORDS: [&str; 7] = ["rank", "shard", "part", "proc", "process", "worker", "gpu"];
 const PROGRESS_WORDS: [&str; 7] = ["epoch", "ep", "e", "step", "iter", "iteration", "it"];
 
-/// Two paths differ only in a number that may be a rank.
+/// For two paths that differ only in one number: how certain it is that the number is a rank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ranks {
-    /// The name says so.
+    /// The word before the number says so, as in `rank0.pt`.
     Named,
-    /// It may also count epochs.
+    /// The number may also count epochs.
     Possible,
 }
 
-/// `processes`: their number in the whole trial.
+/// `processes`: the number of processes in the whole trial.
 pub(super) fn compare(a: &Path, b: &Path, processes: u32) -> Option<Ranks> {
     let a = pieces(a.to_str()?);
     let b = pieces(b.to_str()?);

@@ -1,4 +1,4 @@
-//! The steps, values and saves of a program in their order. `pairing.rs` reads them. No I/O. All times are counted from 1970.
+//! The steps, values and saves of a program in order, as input for `pairing.rs`. No I/O. All times are counted from 1970.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,9 +23,9 @@ pub struct Evaluation {
     /// Whether `time` only says when the line was read, or when a validation in the background has ended.
     pub may_be_late: bool,
     pub position: Position,
-    /// `None` if it is not finite.
+    /// `None` if the value is not finite.
     pub value: Option<f64>,
-    /// Whether it replaces the one before it, as the next value of a running mean does.
+    /// Whether this evaluation replaces the previous evaluation, as the next value of a running mean does.
     pub is_repeat: bool,
     pub is_at_rung: bool,
     pub is_after_rung: bool,
@@ -36,10 +36,11 @@ pub struct Evaluation {
 pub(super) struct Moment {
     pub start: Duration,
     pub end: Duration,
-    /// If the hook knows them: the number of steps before it, and the code that has begun it.
-    pub known: Option<(u64, i64)>,
+    /// The number of steps before the save, and the call site that has begun the save, if the hook knows both.
+    pub steps_and_site: Option<(u64, i64)>,
 }
 
+/// The recent steps, values and other events of a program, from which the value of each checkpoint is decided.
 #[derive(Default)]
 pub(super) struct Timeline {
     pub has_objective: bool,
@@ -55,20 +56,22 @@ pub(super) struct Timeline {
     pub reports: Times,
     /// Printed values that the output has not shown yet, and whether each is in a bar.
     awaited: VecDeque<(Duration, bool)>,
-    /// For the times of values that a job has printed: the steps of its weights. The training may be far ahead.
-    of_jobs: BTreeMap<Duration, u64>,
+    /// For the times of values that a job has printed: the step count of the job's weights. The training may be far ahead.
+    job_steps_by_time: BTreeMap<Duration, u64>,
     validates_in_background: bool,
     /// All that the program had delivered at this time has been added.
     pub read_until: Duration,
-    /// The last save that has its place, and the last save with a value.
+    /// The last save that has a position, and the last save with a value.
     pub previous: Option<Moment>,
     pub last_pair: Option<(Moment, Evaluation)>,
     pub has_untrained_save: bool,
-    /// The code that has saved within the training, and how many values its last evaluation there had.
+    /// The call sites that have saved within the training loop.
     pub loop_sites: BTreeSet<i64>,
+    /// The number of values in the last evaluation of weights that were saved within the loop.
     pub usual_values: Option<usize>,
 }
 
+/// The times of the recent events of one kind, in ascending order.
 #[derive(Default)]
 pub(super) struct Times(VecDeque<Duration>);
 
@@ -78,7 +81,7 @@ impl Times {
         push(&mut self.0, time, EVENTS_MAX);
     }
 
-    /// Whether there is one after `after`, and not later than `until`.
+    /// Whether there is an event after `after`, and not later than `until`.
     pub fn has_any(&self, after: Duration, until: Duration) -> bool {
         let first = self.0.partition_point(|time| *time <= after);
         self.0.get(first).is_some_and(|time| *time <= until)
@@ -93,12 +96,12 @@ fn push<T>(queue: &mut VecDeque<T>, item: T, length_max: usize) {
 impl Timeline {
     pub fn add_record(&mut self, Record { author, time, fact }: &Record) {
         match fact {
-            // All ranks make the same step, and the first of them counts.
+            // All ranks make the same step, and the first rank counts.
             Fact::Step if author.steps > self.step_count() => {
                 let time = self.steps.back().map_or(*time, |last| last.0.max(*time));
                 push(&mut self.steps, (time, author.steps), EVENTS_MAX);
             }
-            // The record of another worker may have come first, with a time that is too late by its way here. That time can be after
+            // The record of another worker may have come first, with a time that is too late by the transit time. That time can be after
             // the value of the step, which would then pass for a value of the weights before.
             Fact::Step if author.process.0 == 0 => {
                 let count = self.steps.partition_point(|step| step.1 <= author.steps);
@@ -124,10 +127,10 @@ impl Timeline {
                 self.reports.add(*time);
                 push(&mut self.awaited, (*time, *is_in_bar), VALUES_MAX);
                 if author.job > 0 && author.steps > 0 {
-                    self.of_jobs.insert(*time, author.steps);
+                    self.job_steps_by_time.insert(*time, author.steps);
                 }
-                if self.of_jobs.len() > VALUES_MAX {
-                    self.of_jobs.pop_first();
+                if self.job_steps_by_time.len() > VALUES_MAX {
+                    self.job_steps_by_time.pop_first();
                 }
             }
             _ => {}
@@ -152,15 +155,15 @@ impl Timeline {
         self.headings.add(time.max(earliest.unwrap_or_default()));
     }
 
-    /// Must be called for each save, in their order.
+    /// Must be called for each save, oldest first.
     pub fn add_pair(&mut self, save: Moment, pair: &Pair) {
         self.previous = Some(save);
-        self.has_untrained_save |= pair.place == Place::Start;
-        if let Place::At(own) = pair.place {
-            self.last_pair = Some((save, own));
+        self.has_untrained_save |= pair.position == Place::Start;
+        if let Place::At(paired) = pair.position {
+            self.last_pair = Some((save, paired));
         }
         if let Some((steps, site)) = save
-            .known
+            .steps_and_site
             .filter(|(steps, _)| (1..self.step_count()).contains(steps))
         {
             self.loop_sites.insert(site);
@@ -183,15 +186,15 @@ impl Timeline {
         )
     }
 
-    /// The values of the weights between this step and the next one.
+    /// The values of the weights between this step and the next step.
     pub fn values_after(&self, steps: u64) -> Vec<&Evaluation> {
         let start = self
             .time_of_step(steps)
             .filter(|_| steps > 0)
             .unwrap_or_default();
         let times = start..self.time_of_step(steps + 1).unwrap_or(Duration::MAX);
-        let is_own = |value: &&Evaluation| match self.of_jobs.get(&value.time) {
-            Some(own) => *own == steps,
+        let is_own = |value: &&Evaluation| match self.job_steps_by_time.get(&value.time) {
+            Some(job_steps) => *job_steps == steps,
             None => times.contains(&value.time),
         };
         self.values.iter().filter(is_own).collect()
@@ -199,18 +202,20 @@ impl Timeline {
 
     /// Whether the value reported at this time may belong to an unknown earlier step.
     pub fn may_lag(&self, time: Duration) -> bool {
-        self.validates_in_background && !self.of_jobs.contains_key(&time)
+        self.validates_in_background && !self.job_steps_by_time.contains_key(&time)
     }
 
     /// Whether a job has printed a value of these weights that is not read yet.
     pub fn lacks_value_of_job(&self, steps: u64, horizon: Duration) -> bool {
-        self.of_jobs.range(horizon..).any(|(_, own)| *own == steps)
+        self.job_steps_by_time
+            .range(horizon..)
+            .any(|(_, job_steps)| *job_steps == steps)
     }
 
     /// Whether the values come from jobs, and have not reached these weights. `None` before the first value.
     pub fn validates_behind(&self, steps: u64) -> Option<bool> {
-        let own = self.of_jobs.get(&self.values.back()?.time);
-        Some(own.is_some_and(|own| *own < steps))
+        let job_steps = self.job_steps_by_time.get(&self.values.back()?.time);
+        Some(job_steps.is_some_and(|job_steps| *job_steps < steps))
     }
 
     /// The time up to which no value is missing. `Duration::MAX` after the program's end.
@@ -243,7 +248,8 @@ impl Timeline {
 
     /// Whether the last checkpoint with a value was saved before that value.
     pub fn saves_first(&self) -> Option<bool> {
-        self.last_pair.map(|(save, own)| own.time > save.start)
+        self.last_pair
+            .map(|(save, paired)| paired.time > save.start)
     }
 
     /// Whether the value of a save that began at this time is still to come.
@@ -253,7 +259,7 @@ impl Timeline {
             && !self.has_any_after(start)
     }
 
-    /// Whether the first value of the training may still follow a save that ended at this time. A heading shows that it will not.
+    /// Whether the first value of the training may still follow a save that ended at this time. A heading rules that out.
     pub fn may_report_first(&self, end: Duration) -> bool {
         let is_initial = |value: &Evaluation| value.position.epoch == 0 && value.time < end;
         self.has_objective
@@ -261,17 +267,18 @@ impl Timeline {
             && !self.headings.has_any(end + DELAY_MAX, Duration::MAX)
     }
 
-    /// Whether there is an evaluation after the end of a checkpoint, other than its own. If it has none, a heading counts.
-    pub fn has_gone_on(&self, place: &Place, end: Duration) -> bool {
-        match place {
-            Place::At(own) if self.has_objective => self.has_any_after(own.time.max(end)),
-            Place::At(own) => {
+    /// Whether there is an evaluation after the end of a checkpoint, other than the paired evaluation. Without a pair, a heading counts.
+    pub fn has_gone_on(&self, position: &Place, end: Duration) -> bool {
+        match position {
+            Place::At(paired) if self.has_objective => self.has_any_after(paired.time.max(end)),
+            Place::At(paired) => {
                 let mut later = self
                     .values
                     .iter()
                     .rev()
                     .take_while(|line| line.time > end + DELAY_MAX);
-                later.any(|line| line.value.is_some() && line.position.epoch > own.position.epoch)
+                later
+                    .any(|line| line.value.is_some() && line.position.epoch > paired.position.epoch)
             }
             Place::After(_) | Place::Start => self.headings.has_any(end + DELAY_MAX, Duration::MAX),
         }

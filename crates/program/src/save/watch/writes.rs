@@ -9,54 +9,68 @@ use super::ranks::{self, Ranks};
 use super::timeline::{Moment, Timeline};
 use crate::report::hook::{Author, Change, Fact, Record, Write};
 
-/// A save that is not complete when so many later ones have begun is given up.
+/// A save that is not complete when so many later saves have begun is given up.
 const OPEN_MAX: usize = 4;
 
+/// Identifies a process by the rank of its member and its process ID.
 type Process = (usize, u32);
+
+/// The first write of a process in a save.
+#[derive(Clone)]
+struct FirstWrite {
+    /// The number of steps that the process had made.
+    steps: u64,
+    /// The call site of the write.
+    site: i64,
+    path: PathBuf,
+}
 
 /// What the hook knows about the oldest save that is not complete.
 #[derive(Clone, Copy)]
 pub(super) struct Told {
-    pub moment: Moment,
-    /// A job that has written to it still runs, or one of its writes has failed.
+    pub timing: Moment,
+    /// A job that has written to the save still runs, or a write has failed.
     pub is_unfinished: bool,
-    /// Other threads or processes may add to it, so only its size can show that it is whole.
+    /// Other threads or processes may add to the save, so only the size can show that the save is whole.
     pub may_grow: bool,
-    /// Whether its writers have begun their next step, and whether the next save has begun.
+    /// Whether the writers have begun the next step.
     pub has_stepped: bool,
+    /// Whether the next save has begun.
     pub is_over: bool,
 }
 
+/// The announced writes that make up one save, and the processes and jobs that write.
 #[derive(Default)]
 struct Save {
-    moment: Moment,
+    timing: Moment,
     /// The matches of the first pattern, and all paths in them that were written.
     checkpoints: BTreeSet<PathBuf>,
     paths: BTreeSet<PathBuf>,
     failed: BTreeSet<PathBuf>,
-    /// For each process that has written: its steps, and the code and the path of its first write.
-    writers: BTreeMap<Process, (u64, i64, PathBuf)>,
+    /// The first write of each process that has written.
+    writers: BTreeMap<Process, FirstWrite>,
     jobs: BTreeSet<(Process, u64)>,
     may_grow: bool,
     is_over: bool,
 }
 
+/// The announced saves that are not complete yet. Decides to which save each write belongs.
 #[derive(Default)]
 pub(super) struct Writes {
-    /// The first one of `checkpoint.files`.
+    /// The first pattern of `checkpoint.files`.
     pattern: String,
     /// The number of ranks.
     processes: u32,
-    /// There are several while a save in the background overlaps the next one.
+    /// There are several open saves while a save in the background overlaps the next save.
     open: VecDeque<Save>,
     last_start: Duration,
     is_last_in_background: bool,
     /// The steps of the processes that train, and of the running jobs at their start.
     steps: BTreeMap<Process, u64>,
     jobs: BTreeMap<(Process, u64), u64>,
-    /// For the code that has written checkpoints: the start of the first save in which it did.
+    /// For each call site that has written checkpoints: the start of the site's first save.
     sites: BTreeMap<i64, Duration>,
-    /// The code that writes a further file, such as `best.pt`, ahead of the checkpoint.
+    /// The call sites that write an extra file, such as `best.pt`, ahead of the checkpoint.
     leading_sites: BTreeSet<i64>,
 }
 
@@ -69,7 +83,7 @@ impl Writes {
         }
     }
 
-    /// Takes all records but those of writes.
+    /// Handles all records except writes.
     pub fn add_record(&mut self, Record { author, fact, .. }: &Record) {
         let job = (author.process, author.job);
         match fact {
@@ -89,14 +103,16 @@ impl Writes {
         let save = self.open.front()?;
         let mut writers = save.writers.iter();
         let is_helper = |((process, _), steps): (&(Process, u64), &u64)| {
-            save.writers.get(process).is_some_and(|own| own.0 == *steps)
+            save.writers
+                .get(process)
+                .is_some_and(|first| first.steps == *steps)
         };
         Some(Told {
-            moment: save.moment,
+            timing: save.timing,
             is_unfinished: !save.jobs.is_empty() || !save.failed.is_empty(),
             may_grow: save.may_grow || self.jobs.iter().any(is_helper),
             has_stepped: !save.may_grow
-                && writers.all(|(process, own)| self.steps.get(process) > Some(&own.0)),
+                && writers.all(|(process, first)| self.steps.get(process) > Some(&first.steps)),
             is_over: save.is_over,
         })
     }
@@ -104,15 +120,15 @@ impl Writes {
     /// How far a script that saves in the background has got: the start of its oldest open save, or of its last save.
     pub fn background_start(&self) -> Option<Duration> {
         let oldest = self.oldest();
-        (self.is_last_in_background || oldest.is_some_and(|told| told.is_unfinished))
-            .then(|| oldest.map_or(self.last_start, |told| told.moment.start))
+        (self.is_last_in_background || oldest.is_some_and(|status| status.is_unfinished))
+            .then(|| oldest.map_or(self.last_start, |status| status.timing.start))
     }
 
     pub fn remove_oldest(&mut self) {
         self.open.pop_front();
     }
 
-    /// The checkpoints of the saves after the oldest one.
+    /// The checkpoints of the saves after the oldest save.
     pub fn later_checkpoints(&self) -> Vec<&Path> {
         self.open
             .iter()
@@ -140,7 +156,8 @@ impl Writes {
             .is_some_and(|save| self.is_next(save, write, record, timeline, true))
     }
 
-    /// Marks the newest save as over if this write belongs to the next one. `looks_whole`: whether it is like the save before.
+    /// Marks the newest save as over if this write belongs to the next save. `looks_whole`: whether the newest save is like the save
+    /// before.
     pub fn end_before(
         &mut self,
         write: &Write,
@@ -179,8 +196,12 @@ impl Writes {
             .writers
             .values()
             .next()
-            .filter(|_| author.began > save.moment.start);
-        let Some((steps, first_site, first_path)) = save.writers.get(&author.process).or(successor)
+            .filter(|_| author.began > save.timing.start);
+        let Some(FirstWrite {
+            steps,
+            site: first_site,
+            path: first_path,
+        }) = save.writers.get(&author.process).or(successor)
         else {
             return false;
         };
@@ -190,10 +211,10 @@ impl Writes {
             return checkpoint.is_some() || paths.any(|path| overlaps(&save.checkpoints, path));
         }
         // From here on, no step has been seen since the save began.
-        let is_new_job = author.job > 0 && author.began > save.moment.end;
+        let is_new_job = author.job > 0 && author.began > save.timing.end;
         let has_reported = (author.job == 0 || is_new_job)
             && timeline.reports.has_any(
-                save.moment.end,
+                save.timing.end,
                 if is_new_job { author.began } else { *time },
             );
         let is_finishing = checkpoint.is_some()
@@ -205,8 +226,8 @@ impl Writes {
             return false;
         }
         let is_part = |path: &Path| {
-            save.checkpoints.iter().any(|own| {
-                own == path || ranks::compare(own, path, self.processes) == Some(Ranks::Named)
+            save.checkpoints.iter().any(|saved| {
+                saved == path || ranks::compare(saved, path, self.processes) == Some(Ranks::Named)
             })
         };
         let overwrites =
@@ -220,7 +241,7 @@ impl Writes {
                     && write.site == *first_site
                     && write.path.as_ref() == Some(first_path));
         }
-        // It writes a file of the save again, or begins another checkpoint. Some saves do that, too.
+        // The script writes a file of the save again, or begins another checkpoint. Some saves do that, too.
         let is_first_again = checkpoint.is_some()
             && write
                 .path
@@ -229,9 +250,9 @@ impl Writes {
         let is_whole_checkpoint = |path: &PathBuf| {
             save.checkpoints
                 .iter()
-                .any(|own| own.starts_with(path) || save.paths.contains(own))
+                .any(|saved| saved.starts_with(path) || save.paths.contains(saved))
         };
-        let is_known = |first: &Duration| *first < save.moment.start;
+        let is_known = |first: &Duration| *first < save.timing.start;
         let is_new_code = checkpoint.is_some()
             && self.sites.values().any(is_known)
             && !self.sites.contains_key(&write.site);
@@ -259,8 +280,10 @@ impl Writes {
         }
         let is_background =
             author.job > 0 || (step_count > 0 && !self.steps.contains_key(&author.process));
-        let own = self.open.iter().position(|save| save.jobs.contains(&job));
-        if checkpoint.is_some() && own.is_none() && self.open.back().is_none_or(|save| save.is_over)
+        let save_of_job = self.open.iter().position(|save| save.jobs.contains(&job));
+        if checkpoint.is_some()
+            && save_of_job.is_none()
+            && self.open.back().is_none_or(|save| save.is_over)
         {
             // A thread or process from before the last save, or from before the training, gets its weights at an unknown time.
             let is_dated = author.began > self.last_start && (author.steps > 0 || step_count == 0);
@@ -269,19 +292,19 @@ impl Writes {
                 (true, true) => (author.began, Some(author.steps)),
                 (true, false) => (*time, None),
             };
-            let moment = Moment {
+            let timing = Moment {
                 start,
                 end: start,
-                known: steps.map(|steps| (steps, write.site)),
+                steps_and_site: steps.map(|steps| (steps, write.site)),
             };
             self.open.push_back(Save {
-                moment,
+                timing,
                 ..Save::default()
             });
             self.last_start = start;
             self.is_last_in_background = is_background;
         }
-        let Some(save) = own
+        let Some(save) = save_of_job
             .or(self.open.len().checked_sub(1))
             .and_then(|index| self.open.get_mut(index))
         else {
@@ -297,37 +320,41 @@ impl Writes {
             && save
                 .writers
                 .get(&author.process)
-                .is_none_or(|own| own.0 == author.steps)
+                .is_none_or(|first| first.steps == author.steps)
         {
-            save.moment.end = answered;
+            save.timing.end = answered;
         }
         let Some(checkpoint) = checkpoint else { return };
         if self.jobs.contains_key(&job)
             && save
-                .moment
-                .known
+                .timing
+                .steps_and_site
                 .is_some_and(|(steps, _)| steps <= author.steps)
         {
             save.jobs.insert(job);
         } else {
             save.may_grow |= is_background;
         }
-        self.sites.entry(write.site).or_insert(save.moment.start);
-        let own = (author.steps, write.site, path.clone());
+        self.sites.entry(write.site).or_insert(save.timing.start);
+        let current = FirstWrite {
+            steps: author.steps,
+            site: write.site,
+            path: path.clone(),
+        };
         let is_alone = save.writers.len() == 1 && !is_background;
         let first = save
             .writers
             .entry(author.process)
-            .or_insert_with(|| own.clone());
+            .or_insert_with(|| current.clone());
         // What was written so far did not look whole, and the script begins again.
         if write.change != Change::Edit
-            && first.1 != own.1
-            && (*path == first.2
-                || (!save.checkpoints.contains(checkpoint) && is_numbered_alike(path, &first.2)))
+            && first.site != current.site
+            && (*path == first.path
+                || (!save.checkpoints.contains(checkpoint) && is_numbered_alike(path, &first.path)))
         {
-            *first = own;
+            *first = current;
             if is_alone {
-                save.moment.start = *time;
+                save.timing.start = *time;
             }
         }
         save.checkpoints.insert(checkpoint.to_owned());

@@ -2,17 +2,19 @@ use bonfire_domain::search::Goal;
 use bonfire_runtime::executor::trial::Position;
 use proptest::prelude::*;
 
-use super::super::rivals::Rivals;
+use super::super::candidates::Rivals;
 use super::*;
 use crate::report::hook::{Author, Fact, Record};
 
+/// The candidates for the best weights: the distance from the best value, and the weights.
 type Kept = Option<Vec<(usize, u64)>>;
 
 /// Plays a story, and asks for each pair as early as it can. A number is milliseconds, `train` changes the weights unseen, and `step` seen.
-/// The weights count their changes, and lines have that number as their epoch. Returns the weights and the pair of each save, and the rivals.
+/// The weights count their changes, and lines have that number as their epoch. Returns the weights and the pair of each save, and the
+/// candidates.
 fn play(story: &str, has_objective: bool, best: u64) -> (Vec<(u64, Pair)>, Kept) {
     let mut timeline = Timeline::default();
-    let mut rivals = Rivals::new(Goal::Minimize);
+    let mut candidates = Rivals::new(Goal::Minimize);
     timeline.has_objective = has_objective;
     timeline.read_until = Duration::MAX;
     let mut time = Duration::ZERO;
@@ -36,7 +38,7 @@ fn play(story: &str, has_objective: bool, best: u64) -> (Vec<(u64, Pair)>, Kept)
                 Moment {
                     start: time,
                     end: time,
-                    known: Some((timeline.step_count(), 0)),
+                    steps_and_site: Some((timeline.step_count(), 0)),
                 },
             )),
             "loss" | "head" => {
@@ -58,7 +60,7 @@ fn play(story: &str, has_objective: bool, best: u64) -> (Vec<(u64, Pair)>, Kept)
                     is_after_rung: false,
                 };
                 timeline.add_evaluation(line);
-                rivals.add_evaluation(line);
+                candidates.add_evaluation(line);
             }
             "end" => time = Duration::MAX,
             _ => {}
@@ -72,17 +74,17 @@ fn play(story: &str, has_objective: bool, best: u64) -> (Vec<(u64, Pair)>, Kept)
             )
         {
             timeline.add_pair(save, &found);
-            rivals.add_save(save.start, &found, || Some(weights));
+            candidates.add_save(save.start, &found, || Some(weights));
             pairs.push((weights, found));
         }
     }
     assert_eq!(pairs.len(), saves.len(), "{story}");
-    (pairs, rivals.finish(true))
+    (pairs, candidates.finish(true))
 }
 
 fn epoch_of(pair: &Pair) -> Option<u64> {
-    match pair.place {
-        Place::At(own) => Some(own.position.epoch),
+    match pair.position {
+        Place::At(evaluation) => Some(evaluation.position.epoch),
         _ => None,
     }
 }
@@ -104,9 +106,9 @@ proptest! {
     ) {
         let [first, second] = if saves_first { ["save", "loss"] } else { ["loss", "save"] };
         let story = format!("500 {start} {}", format!("{training} train {first} {between} {second} ").repeat(4));
-        let (pairs, rivals) = play(&story, true, best);
+        let (pairs, candidates) = play(&story, true, best);
         let is_listed = pairs.iter().any(|(weights, pair)| *weights == best && epoch_of(pair) == Some(best));
-        prop_assert!(is_listed || rivals.iter().flatten().any(|rival| rival.1 == best), "{}", story);
+        prop_assert!(is_listed || candidates.iter().flatten().any(|candidate| candidate.1 == best), "{}", story);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides for how long a checkpoint waits for what a program does after it: further files, and the validation.
+//! Decides for how long a checkpoint waits for what a program does after saving: extra files, and the validation.
 //!
 //! The delays are learned from earlier saves, and stored with each checkpoint for the next start. The first checkpoint of a trial has
 //! nothing to learn from, so it waits for whatever is still missing.
@@ -12,16 +12,16 @@ use super::Progress;
 use super::save::Save;
 use crate::folder::Delays;
 
-/// How long a checkpoint waits for the part of another process, or for a further file, that has not been begun.
+/// How long a checkpoint waits for the part of another process, or for an extra file, that has not been begun.
 pub(super) const LATE_FILE_MAX: Duration = Duration::from_secs(60);
-/// The first checkpoint waits up to this many times as long as the program has taken to reach it, and at most `LATE_FILE_MAX`.
+/// The first checkpoint waits up to this many times as long as the program has taken to reach that checkpoint, and at most `LATE_FILE_MAX`.
 const FIRST_WAIT_FACTOR: u32 = 10;
 
 impl Progress {
-    /// `delays`: those of the checkpoint from which the program continues.
+    /// `delays`: the delays stored with the checkpoint from which the program continues.
     pub fn with_delays(mut self, delays: Option<Delays>) -> Progress {
         if let Some(delays) = delays {
-            self.further.add_delay(delays.further);
+            self.extra_files.add_delay(delays.further);
             self.validation = delays.validation;
             self.has_trained = true;
             self.knows_delays = true;
@@ -32,7 +32,7 @@ impl Progress {
     /// What the next start must know. `None` until a checkpoint has had its value.
     pub fn delays(&self) -> Option<Delays> {
         self.knows_delays.then(|| Delays {
-            further: self.further.longest_delay(),
+            further: self.extra_files.longest_delay(),
             validation: self.validation,
         })
     }
@@ -41,8 +41,8 @@ impl Progress {
     pub fn expects_more(&self) -> bool {
         let save = self.save.as_ref().filter(|_| !self.is_signalled);
         save.is_some_and(|save| {
-            let is_within = |wait| self.last_look < save.seen + wait;
-            is_within(self.late_files(save))
+            let is_within = |wait| self.last_scan < save.seen + wait;
+            is_within(self.late_file_wait(save))
                 || self.is_validating(save)
                 || (self.may_validate_first(save) && is_within(self.first_wait(save)))
         })
@@ -58,7 +58,7 @@ impl Progress {
 
     /// Whether the program seems to validate what it has saved, as it did before.
     pub(super) fn is_validating(&self, save: &Save) -> bool {
-        let is_due = |usual| self.last_look < save.seen + usual * 2;
+        let is_due = |usual| self.last_scan < save.seen + usual * 2;
         self.validation.is_some_and(is_due) && !self.timeline.has_any_after(save.start)
     }
 
@@ -67,8 +67,8 @@ impl Progress {
         !self.has_trained && self.timeline.may_report_first(save.end)
     }
 
-    /// For how long after its last change more files are expected.
-    pub(super) fn late_files(&self, save: &Save) -> Duration {
+    /// For how long after the save's last change more files are expected.
+    pub(super) fn late_file_wait(&self, save: &Save) -> Duration {
         // Until the first checkpoint, only the name shows that each process may write a part.
         let parts = match self.last_parts.len() {
             0 if ranks::is_named(&save.path) => self.processes as usize,
@@ -79,7 +79,7 @@ impl Progress {
         } else if !self.has_trained && self.lacks_further {
             self.first_wait(save)
         } else {
-            self.further.wait().min(LATE_FILE_MAX)
+            self.extra_files.wait().min(LATE_FILE_MAX)
         }
     }
 
@@ -89,13 +89,13 @@ impl Progress {
     }
 
     /// Must be called for each complete checkpoint.
-    pub(super) fn learn(&mut self, save: Moment, place: Place) {
+    pub(super) fn learn(&mut self, save: Moment, position: Place) {
         // A checkpoint between two evaluations says nothing about the validation at the end of an epoch.
-        if let Place::At(own) = place {
-            self.validation = own.time.checked_sub(save.end);
+        if let Place::At(evaluation) = position {
+            self.validation = evaluation.time.checked_sub(save.end);
             self.knows_delays = true;
         }
-        self.has_trained |= place != Place::Start;
+        self.has_trained |= position != Place::Start;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Gives the saves that have ended their places, in their order.
+//! Finds the position in the training of each ended save, oldest first.
 
 use std::time::Duration;
 
@@ -6,28 +6,30 @@ use super::super::pairing::{Pair, Place, pair};
 use super::super::timeline::Moment;
 use super::{Progress, REWRITE_PAUSE_MIN};
 
+/// A save that is complete or was given up, and waits to be paired with an evaluation.
 pub(super) struct Ended {
-    pub moment: Moment,
+    pub timing: Moment,
     pub is_copied: bool,
-    /// Set if it was overwritten so soon that this may have been the same save. It only counts if a value has come before this time.
+    /// Set if the files were overwritten so soon that both writes may be one save. The save then only counts if a value came before
+    /// this time.
     pub overwritten: Option<Duration>,
 }
 
 impl Progress {
-    /// That of the pending save.
-    pub(super) fn moment(&self) -> Option<Moment> {
+    /// The timing of the pending save.
+    pub(super) fn timing(&self) -> Option<Moment> {
         let seen = self.save.as_ref().map(|save| Moment {
             start: save.start,
             end: save.end,
-            known: None,
+            steps_and_site: None,
         });
-        self.told.map(|told| told.moment).or(seen)
+        self.announced_save.map(|status| status.timing).or(seen)
     }
 
     /// Gives up the pending save.
-    pub fn skip(&mut self, moment: Option<Moment>) {
-        self.ended.extend(moment.map(|moment| Ended {
-            moment,
+    pub fn skip(&mut self, timing: Option<Moment>) {
+        self.ended.extend(timing.map(|timing| Ended {
+            timing,
             is_copied: false,
             overwritten: None,
         }));
@@ -35,19 +37,19 @@ impl Progress {
         self.before.clone_from(&self.current);
     }
 
-    /// The oldest save that has ended, once its place is known. It has no pair if it does not count.
+    /// The oldest save that has ended, once its position is known. A save that does not count has no pair.
     pub fn take_pair(&mut self, now: Duration) -> Option<(Moment, Option<Pair>)> {
         let Ended {
-            moment,
+            timing,
             is_copied,
             overwritten,
         } = *self.ended.front()?;
         let next = self
             .ended
             .get(1)
-            .map(|next| next.moment)
-            .or_else(|| self.moment());
-        // A save waits for a validation in the background, but only until the next save is complete, since not each save has one.
+            .map(|next| next.timing)
+            .or_else(|| self.timing());
+        // A save waits for a validation in the background, but only until the next save is complete, since not every save is validated.
         // Before the first value, a saver that is already at the next save may be just ahead of the callback that prints.
         let is_early = |(steps, _)| {
             steps > 0
@@ -56,10 +58,13 @@ impl Progress {
                     .validates_behind(steps)
                     .unwrap_or(next.is_some())
         };
-        if self.ended.len() == 1 && now < Duration::MAX && moment.known.is_some_and(is_early) {
+        if self.ended.len() == 1
+            && now < Duration::MAX
+            && timing.steps_and_site.is_some_and(is_early)
+        {
             return None;
         }
-        let found = pair(&self.timeline, moment, next, now)?;
+        let pairing = pair(&self.timeline, timing, next, now)?;
         if overwritten.is_some_and(|time| self.timeline.horizon(now) < time) {
             return None;
         }
@@ -68,16 +73,19 @@ impl Progress {
             self.timeline
                 .values
                 .iter()
-                .any(|value| (moment.end..time).contains(&value.time))
+                .any(|value| (timing.end..time).contains(&value.time))
         };
         let counts = is_copied && overwritten.is_none_or(has_value_before);
-        // What does not count may be the beginning of the next save, and so must leave it the value before them.
-        let is_separate = moment.known.is_none()
-            && next.is_some_and(|next| next.start >= moment.end + REWRITE_PAUSE_MIN);
-        if counts || is_separate || matches!(found.place, Place::At(own) if own.time > moment.end) {
-            self.timeline.add_pair(moment, &found);
-            self.learn(moment, found.place);
+        // A save that does not count may be the beginning of the next save, and so must leave the preceding value to that save.
+        let is_separate = timing.steps_and_site.is_none()
+            && next.is_some_and(|next| next.start >= timing.end + REWRITE_PAUSE_MIN);
+        if counts
+            || is_separate
+            || matches!(pairing.position, Place::At(evaluation) if evaluation.time > timing.end)
+        {
+            self.timeline.add_pair(timing, &pairing);
+            self.learn(timing, pairing.position);
         }
-        Some((moment, counts.then_some(found)))
+        Some((timing, counts.then_some(pairing)))
     }
 }

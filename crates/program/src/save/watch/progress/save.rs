@@ -5,31 +5,31 @@ use std::time::Duration;
 
 use super::super::listing::{Files, Stamp};
 
-/// A further file that is begun within this time after the checkpoint belongs to the same save.
-const FURTHER_DELAY_MAX: Duration = Duration::from_millis(250);
+/// An extra file that is begun within this time after the checkpoint belongs to the same save.
+const EXTRA_FILE_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// A save that has begun, and is not known to be complete.
 pub(super) struct Save {
     pub path: PathBuf,
     /// `path`, and the files or folders that other processes write beside it.
     pub parts: Vec<PathBuf>,
-    /// The first and the last change of its files.
+    /// The first and the last change of the save's files.
     pub start: Duration,
     pub end: Duration,
-    /// Whether these come from its files. Otherwise they are those of a look, which a busy machine may delay into the next epoch.
+    /// Whether `start` and `end` come from the files. Otherwise both are scan times, which a busy machine may delay into the next epoch.
     pub has_times: bool,
-    /// Whether the program has done something else since `end`, so that changes of further files no longer move it.
+    /// Whether the program has done something else since `end`, so that changes of extra files no longer move `end`.
     pub has_paused: bool,
     /// When the files were first seen as they are now.
     pub seen: Duration,
     pub copy: CopyState,
-    /// Set while the copy is whole, although further files such as `best.pt` have changed since it was checked.
+    /// Set while the copy is whole, although extra files such as `best.pt` have changed since the copy was checked.
     pub intact: Option<Intact>,
-    /// Whether it looks finished and has been quiet, so that it only waits for its value.
+    /// Whether the save looks finished and has been quiet, so that only the value is missing.
     pub is_settled: bool,
-    /// Whether it was seen closed and like the one before, while the program was still undisturbed.
+    /// Whether the save was seen closed and like the previous save, while the program was still undisturbed.
     pub was_whole: bool,
-    /// Whether a signal may have cut it short.
+    /// Whether a signal may have cut the save short.
     pub is_interrupted: bool,
 }
 
@@ -38,35 +38,35 @@ impl Save {
         self.parts.iter().any(|part| file.starts_with(part))
     }
 
-    /// Whether it has no content, or a file that has lost its content. Opening a large file for writing empties it long before the
+    /// Whether the save has no content, or a file that has lost its content. Opening a large file for writing empties it long before the
     /// process is seen to have it open. `before`: the files after the last save.
     pub fn is_emptied(&self, before: &Files, current: &Files) -> bool {
-        let mut own = current.iter().filter(|(path, _)| self.has(path));
-        // A further file may stay empty, so it only counts while it still has its old time.
+        let mut files = current.iter().filter(|(path, _)| self.has(path));
+        // An extra file may stay empty, so it only counts while it still has its old time.
         let is_opened = |(path, new): (&PathBuf, &Stamp)| {
             let old = before
                 .get(path)
                 .filter(|old| old.bytes > 0 && new.bytes == 0);
             old.is_some_and(|old| self.has(path) || old.changed == new.changed)
         };
-        own.all(|(_, stamp)| stamp.bytes == 0) || current.iter().any(is_opened)
+        files.all(|(_, fingerprint)| fingerprint.bytes == 0) || current.iter().any(is_opened)
     }
 
-    /// The new `end` and `has_paused` after a change. `own` and `any`: the last change of its parts, and of all files.
-    pub fn next_end(&self, own: Duration, any: Duration) -> (Duration, bool) {
+    /// The new `end` and `has_paused` after a change. `in_parts` and `in_all`: the last change of the parts, and of all files.
+    pub fn next_end(&self, in_parts: Duration, in_all: Duration) -> (Duration, bool) {
         // Without a copy, some file has been open all the time.
-        let goes_on = self.copy == CopyState::Missing || any <= self.end + FURTHER_DELAY_MAX;
-        if own > self.end {
-            (own, false)
+        let goes_on = self.copy == CopyState::Missing || in_all <= self.end + EXTRA_FILE_DELAY_MAX;
+        if in_parts > self.end {
+            (in_parts, false)
         } else if goes_on && !self.has_paused {
-            (any.max(self.end), false)
+            (in_all.max(self.end), false)
         } else {
             (self.end, true)
         }
     }
 
     /// Notes whether the copy is still whole, when the files change from `old` to `new`.
-    pub fn check_further_files(&mut self, old: &Files, new: &Files) {
+    pub fn check_extra_files(&mut self, old: &Files, new: &Files) {
         match self.copy {
             CopyState::Missing => return,
             CopyState::Made => {}
@@ -80,17 +80,17 @@ impl Save {
             return;
         };
         // A file was copied just after it was opened, or while it was written.
-        let is_torn = old.iter().any(|(path, stamp)| {
+        let is_torn = old.iter().any(|(path, fingerprint)| {
             !self.has(path)
-                && new.get(path) != Some(stamp)
-                && (stamp.bytes == 0 || intact.files.get(path) != Some(stamp))
+                && new.get(path) != Some(fingerprint)
+                && (fingerprint.bytes == 0 || intact.files.get(path) != Some(fingerprint))
         });
         if is_torn {
             self.intact = None;
         }
     }
 
-    /// Must be called if the save goes on after such a change. If that is one of its parts, the copy is incomplete.
+    /// Must be called if the save goes on after such a change. If a part of the save has changed, the copy is incomplete.
     pub fn check_parts(&mut self, old: &Files, new: &Files) {
         let mut paths = old.keys().chain(new.keys());
         if paths.any(|path| self.has(path) && old.get(path) != new.get(path)) {
@@ -99,6 +99,7 @@ impl Save {
     }
 }
 
+/// Records a copy that is still whole, although extra files have changed since the copy was checked.
 pub(super) struct Intact {
     /// When the parts were first seen as they are now.
     pub since: Duration,
@@ -106,6 +107,7 @@ pub(super) struct Intact {
     files: Files,
 }
 
+/// How far the copying of a pending save has got.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum CopyState {
     Missing,

@@ -1,4 +1,4 @@
-//! The sizes of the files of a save, which show whether it is like the one before.
+//! The sizes of the files of a save, which show whether the save is like the previous save.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,8 @@ const LAST_FILES: [&str; 2] = ["trainer_state.json", ".metadata"];
 /// The sizes of the files that a save has written, by their paths within the checkpoint.
 pub(super) type Sizes = BTreeMap<PathBuf, u64>;
 
-/// Whether a save has all files of the last one, and about their size. Only some folders show that without one.
+/// Whether a save has all files of the last save, and about the same size. Without a last save, only a single file or a folder with
+/// one of `LAST_FILES` looks finished.
 pub(super) fn look_finished(sizes: &Sizes, last: Option<&Sizes>) -> bool {
     let has = |name: &str| sizes.get(Path::new(name)).is_some_and(|bytes| *bytes > 0);
     let total = |sizes: &Sizes| sizes.values().sum::<u64>();
@@ -23,11 +24,11 @@ pub(super) fn look_finished(sizes: &Sizes, last: Option<&Sizes>) -> bool {
     LAST_FILES.into_iter().any(has) || last.map_or(has(""), is_like)
 }
 
-/// The files of further parts are below the number of the part, since its name may differ in the next save.
+/// The files of the other parts are listed under the number of the part, since the part's name may differ in the next save.
 pub(super) fn sizes(before: &Files, after: &Files, checkpoint: &Path, parts: &[PathBuf]) -> Sizes {
     let mut sizes = written(before, after, checkpoint);
-    let further = parts.iter().filter(|part| *part != checkpoint);
-    for (number, part) in further.enumerate() {
+    let other_parts = parts.iter().filter(|part| *part != checkpoint);
+    for (number, part) in other_parts.enumerate() {
         for (name, bytes) in written(before, after, part) {
             sizes.insert(Path::new(&format!("/{number}")).join(name), bytes);
         }
@@ -38,9 +39,12 @@ pub(super) fn sizes(before: &Files, after: &Files, checkpoint: &Path, parts: &[P
 fn written(before: &Files, after: &Files, checkpoint: &Path) -> Sizes {
     let files = after
         .iter()
-        .filter(|(path, stamp)| before.get(*path) != Some(*stamp));
-    let sizes = files.filter_map(|(path, stamp)| {
-        Some((path.strip_prefix(checkpoint).ok()?.to_owned(), stamp.bytes))
+        .filter(|(path, fingerprint)| before.get(*path) != Some(*fingerprint));
+    let sizes = files.filter_map(|(path, fingerprint)| {
+        Some((
+            path.strip_prefix(checkpoint).ok()?.to_owned(),
+            fingerprint.bytes,
+        ))
     });
     sizes.collect()
 }

@@ -4,15 +4,15 @@ use super::super::listing::Stamp;
 use super::super::pairing::Place;
 use super::*;
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(25);
+const SCAN_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Runs a story, and compares its complete checkpoints: the path, the sizes of its files, and its place.
 ///
-/// `a=5` writes the file `a` anew, `a+5` appends to it, `a!` empties it but leaves its times, `value` is an evaluation, `again` its next running mean,
-/// `epoch` a printed epoch, a number waits for so many milliseconds, `blind` lets a second pass without a look, `signal` is SIGTERM, and `exit` an end with
-/// exit code 0, `crash` another one. `start` is the start of the program, `hurry` the order to stop, and `late` a value from 150 ms ago.
-/// `best` is a further file. `restored` makes the files so far the checkpoint from which the program continues. `open` and `closed` say whether
-/// a file is open for writing. `stale` lists the files now for the next look.
+/// `a=5` writes the file `a` anew, `a+5` appends to it, `a!` empties it but leaves its times, `value` is an evaluation, `again` its next
+/// running mean, `epoch` a printed epoch, a number waits for so many milliseconds, `blind` lets a second pass without a scan, `signal` is
+/// SIGTERM, and `exit` an end with exit code 0, `crash` another one. `start` is the start of the program, `hurry` the order to stop, and
+/// `late` a value from 150 ms ago. `best` is an extra file. `restored` makes the files so far the checkpoint from which the program
+/// continues. `open` and `closed` say whether a file is open for writing. `stale` lists the files now for the next scan.
 #[track_caller]
 pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
     let timeline = || {
@@ -35,20 +35,20 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
     let mut show = |progress: &mut Progress, complete: Option<Complete>, copy: &[u64], now| {
         waiting.extend(complete.map(|complete| {
             (
-                complete.moment,
+                complete.timing,
                 format!("{} {copy:?}", complete.path.display()),
             )
         }));
-        while let Some((moment, pair)) = progress.take_pair(now) {
-            let place = pair.map(|pair| match pair.place {
+        while let Some((timing, pair)) = progress.take_pair(now) {
+            let position = pair.map(|pair| match pair.position {
                 Place::At(at) => format!("at {}", at.position.step),
                 Place::After(step) => format!("after {}", step.unwrap_or(0)),
                 Place::Start => "untrained".to_owned(),
             });
-            let own = waiting.iter().find(|own| own.0 == moment);
+            let own = waiting.iter().find(|own| own.0 == timing);
             found.extend(
-                own.zip(place)
-                    .map(|(own, place)| format!("{} {place}", own.1)),
+                own.zip(position)
+                    .map(|(own, position)| format!("{} {position}", own.1)),
             );
         }
     };
@@ -57,18 +57,18 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
         if let Some((name, bytes)) = word.split_once(['=', '+']) {
             appended = word.contains('+');
             let old = files.get(Path::new(name)).filter(|_| appended);
-            let stamp = Stamp {
+            let fingerprint = Stamp {
                 inode: 1,
                 bytes: old.map_or(0, |old| old.bytes) + bytes.parse::<u64>().unwrap(),
                 modified: now,
                 changed: now,
                 age: Duration::ZERO,
             };
-            files.insert(name.into(), stamp);
+            files.insert(name.into(), fingerprint);
         } else if let Some((name, ms)) = word.split_once('<') {
-            let stamp = files.get_mut(Path::new(name)).unwrap();
-            stamp.inode = step + 1;
-            stamp.age = Duration::from_millis(ms.parse().unwrap());
+            let fingerprint = files.get_mut(Path::new(name)).unwrap();
+            fingerprint.inode = step + 1;
+            fingerprint.age = Duration::from_millis(ms.parse().unwrap());
         } else if let Some(name) = word.strip_suffix('!') {
             files.get_mut(Path::new(name)).unwrap().bytes = 0;
         } else if ["value", "again", "late"].contains(&word) {
@@ -122,14 +122,14 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
             };
             let end = now + Duration::from_millis(word.parse().unwrap());
             while now < end {
-                let complete = progress.look(&listing, now, |_| appended, true);
+                let complete = progress.scan(&listing, now, |_| appended, true);
                 show(&mut progress, complete, &copy, now);
                 if let Some(path) = progress.to_copy().filter(|_| !is_open) {
                     let files = files.iter().filter(|(file, _)| file.starts_with(path));
-                    copy = files.map(|(_, stamp)| stamp.bytes).collect();
+                    copy = files.map(|(_, fingerprint)| fingerprint.bytes).collect();
                     progress.set_copied();
                 }
-                now += LOOK_INTERVAL;
+                now += SCAN_INTERVAL;
             }
         }
     }

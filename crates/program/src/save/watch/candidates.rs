@@ -10,25 +10,28 @@ use super::timeline::Evaluation;
 /// Number of checkpoints that are kept from before a value whose line may have been delayed. That covers delays of fewer saves.
 const BEFORE_LATE_VALUE: usize = 2;
 
-/// `T` stands for a copy of a checkpoint.
+/// The checkpoints around the best value, which are kept in case a value was paired with the wrong save. `T` is a copy of a checkpoint.
 pub(super) struct Rivals<T> {
     goal: Goal,
-    /// The best evaluation, and the latest one, which a running mean may still replace.
+    /// The best evaluation, and the latest evaluation, which a running mean may still replace.
     best: Option<Evaluation>,
     latest: Option<Evaluation>,
     /// The best value that the hook has seen, and its time. A pipe may hold its line back until the end.
     best_printed: Option<(f64, Duration)>,
     saves: Vec<Save<T>>,
-    /// The numbers of evaluations, of saves, and of pairs of both.
-    counts: [u64; 3],
+    evaluation_count: u64,
+    save_count: u64,
+    paired_save_count: u64,
     /// Whether any checkpoint has an assumed value.
     pub has_assumed: bool,
 }
 
+/// A save that may hold the best weights.
 struct Save<T> {
     start: Duration,
-    own: Option<Duration>,
-    /// Set if its place is assumed.
+    /// The time of the evaluation with which the save is paired.
+    value_time: Option<Duration>,
+    /// Set if the save's position is assumed.
     copy: Option<T>,
 }
 
@@ -40,7 +43,9 @@ impl<T> Rivals<T> {
             latest: None,
             best_printed: None,
             saves: Default::default(),
-            counts: [0; 3],
+            evaluation_count: 0,
+            save_count: 0,
+            paired_save_count: 0,
             has_assumed: false,
         }
     }
@@ -56,68 +61,71 @@ impl<T> Rivals<T> {
 
     pub fn add_evaluation(&mut self, evaluation: Evaluation) {
         if !evaluation.is_repeat {
-            self.settle();
-            self.counts[0] += 1;
+            self.update_best();
+            self.evaluation_count += 1;
         }
         self.latest = Some(evaluation);
     }
 
     /// `keep` makes a copy of the checkpoint.
     pub fn add_save(&mut self, start: Duration, pair: &Pair, keep: impl FnOnce() -> Option<T>) {
-        let own = match pair.place {
-            Place::At(own) => Some(own.time),
+        let value_time = match pair.position {
+            Place::At(evaluation) => Some(evaluation.time),
             Place::After(_) | Place::Start => None,
         };
-        self.counts[1] += 1;
-        self.counts[2] += u64::from(own.is_some());
-        self.has_assumed |= own.is_some() && pair.is_assumed;
+        self.save_count += 1;
+        if value_time.is_some() {
+            self.paired_save_count += 1;
+        }
+        self.has_assumed |= value_time.is_some() && pair.is_assumed;
         self.saves.push(Save {
             start,
-            own,
+            value_time,
             copy: pair.is_assumed.then(keep).flatten(),
         });
         let times = self.best.iter().chain(&self.latest).map(|value| value.time);
         let times = times
             .chain(self.best_printed.map(|best| best.1))
             .chain([Duration::MAX]);
-        let needed: Vec<_> = times.flat_map(|time| self.around(time)).collect();
+        let needed: Vec<_> = times.flat_map(|time| self.saves_around(time)).collect();
         let mut indexes = 0..;
         self.saves
             .retain(|_| indexes.next().is_some_and(|index| needed.contains(&index)));
     }
 
-    /// The rivals, each with how many saves it lies before the best value: 0 for the save after that value. `None` if there is no doubt.
+    /// The candidates, each with its distance in saves before the best value: 0 for the save after that value. `None` if there is no doubt.
     ///
     /// - `is_done`: whether the program has ended by itself.
     pub fn finish(&mut self, is_done: bool) -> Option<Vec<(usize, T)>> {
-        self.settle();
-        let [values, saves, pairs] = self.counts;
+        self.update_best();
+        let are_all_paired = self.evaluation_count == self.paired_save_count
+            && self.save_count == self.paired_save_count;
         // With one save for each value, or one save in all, no other reading gives other weights.
         // A save that only polling has seen may be the last of several.
-        let is_only_save = saves == 1 && self.best.is_none_or(|best| !best.may_be_late);
-        if is_done && (is_only_save || (values, saves) == (pairs, pairs)) {
+        let is_only_save = self.save_count == 1 && self.best.is_none_or(|best| !best.may_be_late);
+        if is_done && (is_only_save || are_all_paired) {
             return None;
         }
         let best = self.best?;
         let is_known = self
             .saves
             .iter()
-            .any(|save| save.own == Some(best.time) && save.copy.is_none());
-        let around = self.around(best.time);
-        let after = around.end - 1;
-        let rivals = around.filter(|_| !is_known).filter_map(|index| {
+            .any(|save| save.value_time == Some(best.time) && save.copy.is_none());
+        let saves_around = self.saves_around(best.time);
+        let after = saves_around.end - 1;
+        let candidates = saves_around.filter(|_| !is_known).filter_map(|index| {
             let save = self
                 .saves
                 .get_mut(index)
-                .filter(|save| save.own != Some(best.time))?;
+                .filter(|save| save.value_time != Some(best.time))?;
             Some((after - index, save.copy.take()?))
         });
-        let rivals: Vec<_> = rivals.into_iter().collect();
-        (self.has_assumed || !rivals.is_empty()).then_some(rivals)
+        let candidates: Vec<_> = candidates.into_iter().collect();
+        (self.has_assumed || !candidates.is_empty()).then_some(candidates)
     }
 
     /// The indexes of the saves to which a value of this time may belong.
-    fn around(&self, time: Duration) -> std::ops::Range<usize> {
+    fn saves_around(&self, time: Duration) -> std::ops::Range<usize> {
         let may_be_late = self
             .latest
             .or(self.best)
@@ -126,7 +134,7 @@ impl<T> Rivals<T> {
         after.saturating_sub(if may_be_late { BEFORE_LATE_VALUE } else { 1 })..after + 1
     }
 
-    fn settle(&mut self) {
+    fn update_best(&mut self) {
         let best = self.best.and_then(|best| best.value);
         let is_better = |value| best.is_none_or(|best| self.goal.better(value, best));
         let latest = self

@@ -1,6 +1,6 @@
-//! Shows the first member what the others write for `checkpoint.files`, as if all had one working directory.
+//! Shows the first member what the other members write for `checkpoint.files`, as if all had one working directory.
 //!
-//! It lists and copies their files like its own, so the same rules decide when a checkpoint is complete.
+//! The first member lists and copies the remote files like local files, so the same rules decide when a checkpoint is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -25,19 +25,19 @@ use crate::team::{Handle, Service};
 /// Maximum number of bytes of a file in one answer.
 const PIECE_BYTES: u64 = 4 << 20;
 
-/// Each answer is a `Result` with the text of an error.
+/// A request of the first member to the other members. Each answer is a `Result` with the text of an error.
 #[derive(Serialize, Deserialize)]
 enum Question {
-    /// Which files have they written? `None` if the answer is the last one, else it comes with their time.
+    /// Which files has the member written? `None` if nothing has changed since the last answer, else the listing and the member's time.
     ///
-    /// A flag follows the question. If it is set, the earlier records of their hook are handled, and new ones follow the answer. Workers of
-    /// earlier releases neither send nor read what follows.
+    /// A flag follows the question. If the flag is set, the hook's earlier records have been handled, and new records follow the answer.
+    /// Workers of earlier releases neither send nor read the flag and the records.
     List,
-    /// Does one of their processes have a matching file open for writing?
+    /// Does a process of the member have a matching file open for writing?
     Writers,
     /// These files are in a checkpoint, so they need not become artifacts, too.
     Saved(Files),
-    /// Does this member still have the file? Its bytes follow the answer.
+    /// Does this member still have the file? The bytes follow the answer.
     Read {
         rank: usize,
         path: PathBuf,
@@ -46,7 +46,7 @@ enum Question {
     },
 }
 
-/// On the other members, instead of a [`Watcher`](super::Watcher). Must be called before the program starts.
+/// Runs on the other members, instead of a [`Watcher`](super::Watcher). Must be called before the program starts.
 ///
 /// - `owns_folder`: whether this is the first member that has its working directory.
 ///
@@ -84,7 +84,7 @@ pub fn serve(
     Ok(member.serve())
 }
 
-/// A member other than the first one.
+/// Runs on each member but the first, and answers the first member's questions about checkpoint files and hook records.
 struct Member {
     hook: Option<(Hook, Receiver<Record>)>,
     /// The records that the first member is handling.
@@ -153,14 +153,15 @@ impl Member {
         let mut listing = Listing::read_beside(&self.work, &self.patterns, &self.writers)?;
         self.has_listed_open_file = listing.has_open_file;
         let files = &mut listing.files;
-        files.retain(|path, stamp| restored.get(path) != Some(&*stamp));
-        // A restored file that is written in place was not created for its save. The first member cannot tell, as its own has another inode.
-        for (path, stamp) in files.iter_mut() {
+        files.retain(|path, fingerprint| restored.get(path) != Some(&*fingerprint));
+        // A restored file that is written in place was not created for its save.
+        // The first member cannot tell, because the restored file there has another inode.
+        for (path, fingerprint) in files.iter_mut() {
             if restored
                 .get(path)
-                .is_some_and(|old| old.inode == stamp.inode)
+                .is_some_and(|old| old.inode == fingerprint.inode)
             {
-                stamp.age = Duration::ZERO;
+                fingerprint.age = Duration::ZERO;
             }
         }
         if *files == self.listed {
@@ -196,16 +197,16 @@ impl Member {
     }
 }
 
-/// The other members, as the first one sees them.
+/// The first member's view of the other members: lists and reads the checkpoint files that they write.
 #[derive(Default)]
 pub(super) struct Others {
-    /// `None` if there are none.
+    /// `None` if there are no other members.
     team: Option<Handle>,
     /// The files of the first member before the program started.
     restored: Files,
-    /// By rank: what each has written, and for each file the time of its change by this machine's clock.
+    /// By rank: what each member has written, and for each file the time of its change by this machine's clock.
     written: BTreeMap<usize, (Listing, BTreeMap<PathBuf, Duration>)>,
-    /// For each path the lowest rank that has ever written it. Only its version counts, also after it has deleted that.
+    /// For each path the lowest rank that has ever written the path. Only that rank's version counts, even after the rank deletes the file.
     owners: BTreeMap<PathBuf, usize>,
 }
 
@@ -218,19 +219,20 @@ impl Others {
         }
     }
 
-    /// Adds their files to those of the first member. Returns whether a file now comes from a lower rank than before.
+    /// Adds the other members' files to the first member's listing. Returns whether a file now comes from a lower rank than before.
     pub fn add_files(&mut self, all: &mut Listing) -> io::Result<bool> {
         if self.team.is_none() {
             return Ok(false);
         }
-        self.renew(None)?;
-        let own = all.files.iter();
-        let own = own.filter(|(path, stamp)| self.restored.get(*path) != Some(*stamp));
-        let theirs = self.written.iter();
-        let theirs =
-            theirs.flat_map(|(rank, (of, _))| of.files.keys().map(move |path| (path, *rank)));
+        self.refresh(None)?;
+        let local = all.files.iter();
+        let local =
+            local.filter(|(path, fingerprint)| self.restored.get(*path) != Some(*fingerprint));
+        let remote = self.written.iter();
+        let remote = remote
+            .flat_map(|(rank, (listing, _))| listing.files.keys().map(move |path| (path, *rank)));
         let mut is_replaced = false;
-        for (path, rank) in own.map(|(path, _)| (path, 0)).chain(theirs) {
+        for (path, rank) in local.map(|(path, _)| (path, 0)).chain(remote) {
             let owner = self.owners.entry(path.clone()).or_insert(rank);
             is_replaced |= rank < *owner;
             *owner = rank.min(*owner);
@@ -238,9 +240,15 @@ impl Others {
         all.files.retain(|path, _| self.owner(path).is_none());
         for (rank, (listing, times)) in &self.written {
             let files = listing.files.iter();
-            for (path, stamp) in files.filter(|(path, _)| self.owner(path) == Some(*rank)) {
-                let changed = times.get(path).copied().unwrap_or(stamp.changed);
-                all.files.insert(path.clone(), Stamp { changed, ..*stamp });
+            for (path, fingerprint) in files.filter(|(path, _)| self.owner(path) == Some(*rank)) {
+                let changed = times.get(path).copied().unwrap_or(fingerprint.changed);
+                all.files.insert(
+                    path.clone(),
+                    Stamp {
+                        changed,
+                        ..*fingerprint
+                    },
+                );
                 let above = |matches: &BTreeSet<PathBuf>| {
                     let above = path.ancestors().filter(|path| matches.contains(*path));
                     above.map(Path::to_owned).collect::<Vec<_>>()
@@ -252,38 +260,38 @@ impl Others {
         Ok(is_replaced)
     }
 
-    /// After a member has left, its last answer stays, so that a checkpoint that is already copied can still count.
+    /// Fetches the listings. After a member has left, its last answer stays, so that a checkpoint that is already copied can still count.
     ///
-    /// - `records`: gets the new records of their hooks. The scripts that wait for earlier ones go on.
-    pub fn renew(&mut self, mut records: Option<&mut Vec<Record>>) -> io::Result<()> {
+    /// - `records`: gets the new records of the members' hooks. The scripts that wait for earlier records go on.
+    pub fn refresh(&mut self, mut records: Option<&mut Vec<Record>>) -> io::Result<()> {
         let Some(answers) = self.ask(&(Question::List, records.is_some()))? else {
             return Ok(());
         };
-        // An answer is not repeated, so the error of one member must not hide those of the others.
+        // An answer is not repeated, so the error of one member must not hide the answers of the other members.
         let mut result = Ok(());
         for (rank, answer) in (1..).zip(answers) {
             let rest = decode::<Result<Option<(Listing, Duration)>, String>>(&answer)?.1;
-            if let (Some(records), Ok(((new, their_time), _))) =
+            if let (Some(records), Ok(((new, remote_time), _))) =
                 (&mut records, decode::<(Vec<Record>, Duration)>(rest))
             {
-                let own_time = now();
+                let local_time = now();
                 records.extend(new.into_iter().map(|mut record| {
                     record.author.process.0 = rank;
                     for time in [&mut record.time, &mut record.author.began] {
-                        *time = own_time.saturating_sub(their_time.saturating_sub(*time));
+                        *time = local_time.saturating_sub(remote_time.saturating_sub(*time));
                     }
                     record
                 }));
             }
             match read_answer::<Option<(Listing, Duration)>>(rank, &answer) {
-                Ok((Some((listing, their_time)), _)) => {
+                Ok((Some((listing, remote_time)), _)) => {
                     let (old, old_times) = self.written.remove(&rank).unwrap_or_default();
-                    let time = |(path, stamp): (&PathBuf, &Stamp)| {
-                        // Not the whole stamp: a file that is being emptied has its old time, which must not look like a new one.
+                    let time = |(path, fingerprint): (&PathBuf, &Stamp)| {
+                        // Not the whole fingerprint: a file that is being emptied has its old time, which must not look like a new time.
                         let is_same =
-                            old.files.get(path).map(|old| old.changed) == Some(stamp.changed);
+                            old.files.get(path).map(|old| old.changed) == Some(fingerprint.changed);
                         let known = old_times.get(path).copied().filter(|_| is_same);
-                        let age = their_time.saturating_sub(stamp.changed);
+                        let age = remote_time.saturating_sub(fingerprint.changed);
                         (path.clone(), known.unwrap_or(now().saturating_sub(age)))
                     };
                     let times = listing.files.iter().map(time).collect();
@@ -296,12 +304,12 @@ impl Others {
         result
     }
 
-    /// Whether one of them has failed, so that it may not have written its part.
+    /// Whether a member has failed, and so may not have written its part.
     pub fn misses_member(&self) -> bool {
         self.team.as_ref().is_some_and(Handle::misses_member)
     }
 
-    /// Whether the program of the first member has ended with exit code 0, while others may still run.
+    /// Whether the program of the first member has ended with exit code 0, while other members may still run.
     pub fn has_first_ended_well(&self) -> bool {
         self.team.as_ref().is_some_and(Handle::has_ended_well)
     }
@@ -310,13 +318,13 @@ impl Others {
         self.team.as_ref().is_some_and(Handle::has_signal)
     }
 
-    /// Whether one of their processes has a matching file open for writing.
+    /// Whether a process of another member has a matching file open for writing.
     ///
     /// # Errors
-    /// One has left, and checkpoints need files from other folders.
+    /// A member has left, and checkpoints need files from other folders.
     pub fn has_writers(&self) -> io::Result<bool> {
         let answers = match self.ask(&Question::Writers)? {
-            None if self.owners.values().any(|rank| *rank > 0) => return Err(has_left()),
+            None if self.owners.values().any(|rank| *rank > 0) => return Err(member_left_error()),
             answers => answers.unwrap_or_default(),
         };
         (1..).zip(answers).try_fold(false, |any, (rank, answer)| {
@@ -324,23 +332,23 @@ impl Others {
         })
     }
 
-    /// Must be called with the files of each complete checkpoint. Only those in its `parts` can be exported from it.
+    /// Must be called with the files of each complete checkpoint. Only the files in `parts` can be exported from the checkpoint.
     pub fn report_saved(&self, files: &Files, parts: &[PathBuf]) {
-        let mut theirs = files.clone();
+        let mut remote = files.clone();
         let is_exported = |path: &Path| parts.iter().any(|part| path.starts_with(part));
-        theirs.retain(|path, _| self.owner(path).is_some() && is_exported(path));
-        if !theirs.is_empty() {
-            // Without that, they keep these files like any others.
-            let _ = self.ask(&Question::Saved(theirs));
+        remote.retain(|path, _| self.owner(path).is_some() && is_exported(path));
+        if !remote.is_empty() {
+            // If the request fails, the members keep these files like any other files.
+            let _ = self.ask(&Question::Saved(remote));
         }
     }
 
-    /// The member that has a file, unless that is the first one.
+    /// The member that has a file, unless that is the first member.
     pub fn owner(&self, path: &Path) -> Option<usize> {
         self.owners.get(path).copied().filter(|rank| *rank > 0)
     }
 
-    /// Up to `bytes` bytes of a file of any member. `work`: the working directory of the first one.
+    /// Up to `bytes` bytes of a file of any member. `work`: the working directory of the first member.
     pub fn read(&self, work: &Path, path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
         let Some(rank) = self.owner(path) else {
             return read(&work.join(path), offset, bytes);
@@ -351,7 +359,7 @@ impl Others {
             offset,
             bytes,
         };
-        let answers = self.ask(&question)?.ok_or_else(has_left)?;
+        let answers = self.ask(&question)?.ok_or_else(member_left_error)?;
         match read_answer(rank, &answers[rank - 1])? {
             (true, piece) => Ok(piece.to_vec()),
             (false, _) => Err(io::ErrorKind::NotFound.into()),
@@ -388,7 +396,7 @@ fn read_answer<T: DeserializeOwned>(rank: usize, answer: &[u8]) -> io::Result<(T
     Ok((value, rest))
 }
 
-fn has_left() -> io::Error {
+fn member_left_error() -> io::Error {
     io::Error::other("a worker that has a part of the files has ended, or cannot be reached")
 }
 
