@@ -1,4 +1,4 @@
-//! Gives a program cores of its own. Executors claim cores for the whole machine, so that several workers do not use the same ones.
+//! Gives a program cores of its own. Executors claim cores for the whole machine, so that several workers do not use the same cores.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -13,9 +13,11 @@ use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 
 /// For the kernel, 0 is the thread that calls.
-const CALLER: Pid = Pid::from_raw(0);
+const CALLING_THREAD: Pid = Pid::from_raw(0);
 
-/// Claimed cores. Each claim is a socket with an abstract name, which the kernel frees even if this process is killed.
+/// The processor cores that are reserved for one program.
+///
+/// Each claim is a socket with an abstract name, which the kernel frees even if this process is killed.
 #[derive(Debug, Default)]
 pub struct Cores(Vec<(usize, UnixDatagram)>);
 
@@ -26,11 +28,11 @@ impl Cores {
     /// - `gpu_nodes`: the NUMA nodes of the GPUs.
     pub fn claim(count: usize, has_gpu: bool, gpu_nodes: &[usize]) -> Cores {
         let allowed = allowed_cores();
-        // With a quota of processor time, and in a pod, the machine is shared with others whose claims cannot be seen.
+        // With a quota of processor time, and in a pod, the machine is shared with other tenants whose claims cannot be seen.
         if count >= allowed.len() || machine::cores() < allowed.len() || machine::pod::is_pod() {
             return Cores::default();
         }
-        // Neither do containers see each other's claims, so they begin at different cores.
+        // Containers cannot see each other's claims either, so the host name decides at which core the search begins.
         let host = Digest::of(machine::host_name().unwrap_or_default().as_bytes());
         let cores = topology::read(
             Path::new("/sys/devices/system/cpu"),
@@ -53,7 +55,7 @@ impl Cores {
         self.0.iter().map(|(core, _)| *core).collect()
     }
 
-    /// Restricts a command, and all that it starts, to these cores.
+    /// Restricts a command, and all its descendants, to these cores.
     #[allow(unsafe_code)]
     pub fn restrict(&self, command: &mut Command) {
         if self.0.is_empty() {
@@ -68,16 +70,16 @@ impl Cores {
         unsafe {
             command.pre_exec(move || {
                 // If this fails, the program may use all cores.
-                let _ = sched_setaffinity(CALLER, &set);
+                let _ = sched_setaffinity(CALLING_THREAD, &set);
                 Ok(())
             });
         }
     }
 }
 
-/// The cores on which this process may run; none if they are not known.
+/// The cores on which this process may run; empty if unknown.
 fn allowed_cores() -> Vec<usize> {
-    let set = sched_getaffinity(CALLER).unwrap_or_default();
+    let set = sched_getaffinity(CALLING_THREAD).unwrap_or_default();
     let cores = 0..CpuSet::count();
     cores.filter(|core| set.is_set(*core) == Ok(true)).collect()
 }
@@ -86,11 +88,12 @@ fn allowed_cores() -> Vec<usize> {
 mod tests {
     use super::*;
 
-    fn plain(threads: &[usize]) -> Vec<Core> {
+    fn cores_without_topology(threads: &[usize]) -> Vec<Core> {
         topology::read(Path::new("/nowhere"), threads, 0)
     }
 
-    /// Two nodes with four cores each. The sibling of thread `n` is `n + 8`. Each trial has its threads, its GPUs' nodes and the result.
+    /// Two nodes with four cores each. The sibling of thread `n` is `n + 8`.
+    /// Each entry of `trials` has a thread count, the nodes of the GPUs, and the expected cores.
     #[track_caller]
     fn check(trials: &[(usize, &[usize], &[usize])]) {
         let folder = tempfile::tempdir().unwrap();
@@ -129,7 +132,9 @@ mod tests {
     #[test]
     fn a_core_has_one_owner_at_a_time() {
         let pool = format!("test-{}", machine::random().unwrap());
-        let claim = |count| Cores::claim_among(&pool, &plain(&[4, 5, 6, 7, 8]), count, &[]);
+        let claim = |count| {
+            Cores::claim_among(&pool, &cores_without_topology(&[4, 5, 6, 7, 8]), count, &[])
+        };
         let first = claim(2);
         let second = claim(2);
         assert_eq!([first.numbers(), second.numbers()], [[4, 5], [6, 7]]);
@@ -144,7 +149,7 @@ mod tests {
         let last = allowed_cores().pop().unwrap();
         let mut command = Command::new("grep");
         command.args(["Cpus_allowed_list", "/proc/self/status"]);
-        Cores::claim_among(&pool, &plain(&[last]), 1, &[]).restrict(&mut command);
+        Cores::claim_among(&pool, &cores_without_topology(&[last]), 1, &[]).restrict(&mut command);
         let printed = String::from_utf8(command.output().unwrap().stdout).unwrap();
         assert_eq!(printed, format!("Cpus_allowed_list:\t{last}\n"));
     }

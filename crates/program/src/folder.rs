@@ -1,4 +1,4 @@
-//! The files of an attempt that runs a program: working directory, data, and those with which it communicates.
+//! The files of an attempt that runs a program: working directory, data, and the files through which the program communicates.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -16,20 +16,22 @@ use bonfire_runtime::protocol::spool::{
 use bonfire_store::Lock;
 use serde::{Deserialize, Serialize};
 
-/// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. Its files become further parts of the checkpoint, and are restored
-/// to the same paths in the working directory.
+/// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. The folder's files become further parts of the checkpoint, and are
+/// restored to the same paths in the working directory.
 pub(super) const BESIDE: &str = ".beside";
-/// Name of the file among them that contains an [`Origin`].
-const ORIGIN: &str = ".bonfire-checkpoint.json";
+/// Name of the file in [`BESIDE`] that contains an [`Origin`].
+const ORIGIN_FILE: &str = ".bonfire-checkpoint.json";
 
-/// Where a program has written a checkpoint that `checkpoint.files` names. Paths are relative to the working directory.
+/// Metadata stored with a checkpoint that `checkpoint.files` names: where the program has written the checkpoint, and what the next start
+/// needs to know about the earlier starts. Paths are relative to the working directory.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Origin {
     pub path: PathBuf,
     /// The best checkpoint so far, and its value.
     pub best: Option<(PathBuf, f64)>,
-    /// Set if each process has written a file or folder like `path`. The checkpoint is a folder with all of them, from below this one.
+    /// Set if each process has written a file or folder like `path`. The checkpoint is then a folder with the files of all processes,
+    /// collected from below `parent`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -37,30 +39,33 @@ pub(super) struct Origin {
     /// What `timeline.rs` has learned of the training loop. A start with one epoch left cannot learn that again.
     pub loop_sites: BTreeSet<i64>,
     pub usual_values: Option<usize>,
+    /// Whether any checkpoint has an assumed value.
     pub has_assumed: bool,
     /// The absolute working directories of all starts so far.
     pub folders: BTreeSet<PathBuf>,
 }
 
-/// How long after a checkpoint the program has begun further files, and reported its value if that came later.
+/// The delays between a checkpoint and the program's related writes and reports.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Delays {
+    /// The time until the program began further files.
     pub further: Duration,
+    /// The time until the program reported the checkpoint's value, if the value came after the checkpoint.
     pub validation: Option<Duration>,
 }
 
 impl Origin {
     pub fn write(&self, beside: &Path) -> io::Result<()> {
         fs::create_dir_all(beside)?;
-        fs::write(beside.join(ORIGIN), serde_json::to_vec(self)?)
+        fs::write(beside.join(ORIGIN_FILE), serde_json::to_vec(self)?)
     }
 
     /// Reads and deletes the restored file, if there is one.
     fn take(beside: &Path) -> io::Result<Option<Origin>> {
-        let Ok(json) = fs::read(beside.join(ORIGIN)) else {
+        let Ok(json) = fs::read(beside.join(ORIGIN_FILE)) else {
             return Ok(None);
         };
-        fs::remove_file(beside.join(ORIGIN))?;
+        fs::remove_file(beside.join(ORIGIN_FILE))?;
         let is_inside = |origin: &Origin| {
             origin.path.file_name().is_some()
                 && origin.parent.iter().all(|p| origin.path.starts_with(p))
@@ -76,11 +81,11 @@ impl Origin {
     }
 }
 
-/// Paths of an attempt. All but the working directory are inside its spool folder.
+/// The paths of the files and folders that a program uses in one attempt. All but the working directory are in the attempt's spool folder.
 pub(super) struct Folder {
     /// Working directory of the program.
     pub work: PathBuf,
-    /// The same, unless the program runs in its user's folder. bonfire only writes to this one.
+    /// Equals `work`, unless the program runs in the user's folder. Of the two, bonfire only writes to `private`.
     pub private: PathBuf,
     pub params: PathBuf,
     pub metrics: PathBuf,
@@ -96,12 +101,12 @@ pub(super) struct Folder {
     /// The home folder in a container.
     pub home: PathBuf,
     spool: PathBuf,
-    /// Set if the working directory is that of another member. Keeps it from being deleted.
-    guest_lock: Option<File>,
+    /// Set if the working directory belongs to another member. The lock keeps the directory from being deleted.
+    shared_work_lock: Option<File>,
 }
 
 impl Folder {
-    /// Creates empty folders. `trial_dir`: the one for the working directory. The agent has moved earlier files away.
+    /// Creates empty folders. `trial_dir`: the folder that holds the working directory. The agent has moved earlier files away.
     pub fn make(spool: &Path, trial_dir: &Path) -> io::Result<Folder> {
         let folder = Folder {
             work: work_folder(trial_dir),
@@ -115,7 +120,7 @@ impl Folder {
             error: spool.join("error.json"),
             home: spool.join(HOME),
             spool: spool.to_owned(),
-            guest_lock: None,
+            shared_work_lock: None,
         };
         fs::create_dir_all(&folder.saves)?;
         fs::create_dir_all(&folder.work)?;
@@ -126,14 +131,15 @@ impl Folder {
     }
 
     /// Uses the working directory of another member instead.
-    pub fn work_in(&mut self, trial_dir: &Path) -> io::Result<()> {
-        self.guest_lock = Some(Lock::SHARED.waiting().take(&guest_lock(trial_dir))?);
+    pub fn share_work_folder(&mut self, trial_dir: &Path) -> io::Result<()> {
+        self.shared_work_lock = Some(Lock::SHARED.waiting().take(&guest_lock(trial_dir))?);
         self.work = work_folder(trial_dir);
         self.private = work_folder(trial_dir);
         fs::remove_file(work_folder(&self.spool))?;
         symlink(&self.work, work_folder(&self.spool))
     }
 
+    /// Whether the program runs in the user's folder (`workdir: here`).
     pub fn is_in_place(&self) -> bool {
         self.work != self.private
     }
@@ -148,13 +154,13 @@ impl Folder {
     }
 
     /// Takes the checkpoint that was unpacked for another member. Files for a working directory are copied, because
-    /// programs write into them; others are only linked.
+    /// programs write into them; other files are only linked.
     ///
-    /// - `owns_work`: otherwise that member puts the files into the working directory.
+    /// - `owns_work`: whether this member fills its working directory. Otherwise the other member puts the files there.
     pub fn take_checkpoint(&self, from_spool: &Path, owns_work: bool) -> io::Result<()> {
-        let both = |name: &str| (from_spool.join(name), self.spool.join(name));
-        let (saved, own_saved) = both(UNPACKED);
-        let (beside, own_beside) = both(UNPACKED_BESIDE);
+        let source_and_target = |name: &str| (from_spool.join(name), self.spool.join(name));
+        let (saved, own_saved) = source_and_target(UNPACKED);
+        let (beside, own_beside) = source_and_target(UNPACKED_BESIDE);
         // The first member on each worker has its own files, also if the machine has several workers.
         if own_saved.exists() && owns_work {
             return Ok(());
@@ -163,18 +169,18 @@ impl Folder {
         if owns_work && beside.exists() {
             copy(&beside, &own_beside)?;
         }
-        if !beside.join(ORIGIN).exists() {
+        if !beside.join(ORIGIN_FILE).exists() {
             copy_with(&saved, &own_saved, &link_file)
         } else if owns_work {
             copy(&saved, &own_saved)
         } else {
             fs::create_dir(&own_beside)?;
-            copy_file(&beside.join(ORIGIN), &own_beside.join(ORIGIN))
+            copy_file(&beside.join(ORIGIN_FILE), &own_beside.join(ORIGIN_FILE))
         }
     }
 
-    /// Returns the unpacked file or folder, or the folder with all of them if there are several. One that has an origin is
-    /// put back there.
+    /// Returns the unpacked file or folder, or the enclosing folder if there are several. A checkpoint that has an origin is
+    /// moved back to the original path.
     pub fn place_checkpoint(&self) -> io::Result<(PathBuf, Option<Origin>)> {
         let unpacked = self.spool.join(UNPACKED);
         let beside = self.spool.join(UNPACKED_BESIDE);
@@ -187,7 +193,7 @@ impl Folder {
         };
         let path = self.work.join(&origin.path);
         if unpacked.exists() {
-            // The uploaded files may contain one from an earlier training.
+            // The uploaded files may contain a checkpoint from an earlier training.
             if path.is_dir() {
                 remove(&path)?;
             }
@@ -202,7 +208,7 @@ impl Folder {
     }
 }
 
-/// The only file or folder in a folder, or the folder itself if it has several.
+/// The only file or folder in a folder, or the folder itself if there are several entries.
 fn only_entry(folder: &Path) -> io::Result<PathBuf> {
     let mut entries = fs::read_dir(folder)?;
     let first = entries.next();
@@ -224,7 +230,7 @@ pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     copy_with(from, to, &copy_file)
 }
 
-/// `copy_one`: gets all that is no folder.
+/// Copies a folder recursively, and calls `copy_one` for each entry that is not a folder.
 pub(super) fn copy_with(
     from: &Path,
     to: &Path,
@@ -244,7 +250,7 @@ pub(super) fn copy_with(
     Ok(())
 }
 
-/// A symbolic link stays one.
+/// Copies a file. A symbolic link is copied as a link.
 pub(super) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     match fs::read_link(from) {
         Ok(target) => symlink(target, to),

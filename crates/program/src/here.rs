@@ -1,6 +1,6 @@
-//! `workdir: here`. The user's folder is only ever read.
+//! Supports `workdir: here`, with which a program runs in the user's folder. bonfire only ever reads that folder.
 //!
-//! Such a trial also has the usual private working directory, in which no program runs. Checkpoints are restored into it, and it gets
+//! Such a trial also has the usual private working directory, in which no program runs. That directory gets the restored checkpoints and
 //! copies of what `keep` names. So the agent, which stores and deletes, never learns the path of the user's folder.
 
 use std::collections::BTreeMap;
@@ -15,23 +15,24 @@ use ignore::gitignore::GitignoreBuilder;
 
 use crate::folder::Folder;
 
-/// The size and the time of each file, by its path in the user's folder.
+/// The size and the time of each file, by path in the user's folder.
 type Matches = BTreeMap<PathBuf, (u64, i128)>;
 
+/// The version of each file, by path in the private folder.
 type Versions = BTreeMap<String, Version>;
 
-/// The files at the start of the program.
+/// A snapshot of the files at the start of the program. A comparison at the end shows which files the program has written.
 #[derive(Default)]
 pub(super) struct Earlier {
-    /// The matches of `keep` that are not this trial's.
-    pub matches: Matches,
-    /// What the private folder has.
+    /// The matches of `keep` that this trial has not written.
+    pub keep_matches: Matches,
+    /// The files in the private folder.
     pub restored: Versions,
 }
 
 impl Earlier {
-    /// What the program has written into the private folder. Scripts get there by saving beside the path of `{resume}`.
-    fn strays(&self, folder: &Folder) -> Versions {
+    /// The files that the program has written into the private folder. Scripts do that by saving beside the path of `{resume}`.
+    fn stray_files(&self, folder: &Folder) -> Versions {
         let mut files: Versions = versions_below(&folder.private).into_iter().collect();
         files.retain(|name, version| {
             self.restored.get(name) != Some(version) && !name.starts_with(RIVAL)
@@ -41,7 +42,7 @@ impl Earlier {
 }
 
 /// The files that `keep` names.
-pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
+pub(super) fn keep_matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
     let mut patterns = GitignoreBuilder::new(".");
     let mut roots = std::collections::BTreeSet::new();
     for pattern in keep {
@@ -50,7 +51,8 @@ pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
             .filter(|rest| rest.starts_with('/'))
             .unwrap_or(pattern);
         patterns.add_line(None, pattern).map_err(io::Error::other)?;
-        // The folder may have terabytes of data, so only a pattern for any depth searches all of it. A link is followed if it is named.
+        // The folder may have terabytes of data, so only a pattern for any depth searches the whole folder.
+        // The search follows a link only if a pattern names the link.
         if !pattern.starts_with('!') {
             let fixed_prefix: PathBuf = pattern
                 .split('/')
@@ -62,7 +64,7 @@ pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
         }
     }
     let patterns = patterns.build().map_err(io::Error::other)?;
-    let is_ours = |path: &Path| {
+    let is_git_or_bonfire_data = |path: &Path| {
         path.ends_with(".git")
             || fs::read(path.join("format")).is_ok_and(|text| text.starts_with(b"bonfire-data "))
     };
@@ -70,7 +72,8 @@ pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
         WalkBuilder::new(root)
             .standard_filters(false)
             .filter_entry(move |entry| {
-                !(entry.file_type().is_some_and(|kind| kind.is_dir()) && is_ours(entry.path()))
+                !(entry.file_type().is_some_and(|kind| kind.is_dir())
+                    && is_git_or_bonfire_data(entry.path()))
             })
             .build()
     });
@@ -88,14 +91,15 @@ pub(super) fn matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
     Ok(files.collect())
 }
 
-/// Must be called when a program in place has ended, before its files are stored.
-pub(super) fn move_out(
+/// Copies the changed matches of `keep` into the private folder, and warns of stray files. Must be called when a program in the user's
+/// folder has ended, before the trial's files are stored.
+pub(super) fn collect_outputs(
     trial: &Trial<'_>,
     keep: Option<&[String]>,
     folder: &Folder,
-    earlier: &Earlier,
+    initial_files: &Earlier,
 ) {
-    if let Some(name) = earlier.strays(folder).keys().next() {
+    if let Some(name) = initial_files.stray_files(folder).keys().next() {
         let label = &trial.begin.order.label;
         let text = format!(
             "{label} has saved {name} beside the copy that {{resume}} named. Such files are no checkpoints, and are not in your folder: fetch them with bonfire trial artifact get {label} . FOLDER, and give the script a fixed folder for its saves"
@@ -103,23 +107,23 @@ pub(super) fn move_out(
         trial.outbox.warn("earlier-folder", &text);
     }
     if let Some(keep) = keep
-        && let Err(error) = copy_kept(folder, keep, earlier)
+        && let Err(error) = copy_kept(folder, keep, initial_files)
     {
         let text = format!("not stored, but still in your folder: {error}");
         trial.outbox.warn("keep", &text);
     }
 }
 
-/// Copies the matches of `keep` that have changed, so that they become artifacts.
-fn copy_kept(folder: &Folder, keep: &[String], earlier: &Earlier) -> io::Result<()> {
-    let strays = earlier.strays(folder);
+/// Copies the matches of `keep` that have changed, so that the copies become artifacts.
+fn copy_kept(folder: &Folder, keep: &[String], initial_files: &Earlier) -> io::Result<()> {
+    let stray_files = initial_files.stray_files(folder);
     let mut result = Ok(());
-    for (name, _) in matches(&folder.work, keep)?
+    for (name, _) in keep_matches(&folder.work, keep)?
         .iter()
         // A stray file exists nowhere else, while the file in the user's folder stays.
-        .filter(|(name, stamp)| {
-            earlier.matches.get(*name) != Some(stamp)
-                && !strays.contains_key(&*name.to_string_lossy())
+        .filter(|(name, fingerprint)| {
+            initial_files.keep_matches.get(*name) != Some(fingerprint)
+                && !stray_files.contains_key(&*name.to_string_lossy())
         })
     {
         let copy = folder.private.join(name);
@@ -136,7 +140,7 @@ fn copy_kept(folder: &Folder, keep: &[String], earlier: &Earlier) -> io::Result<
 }
 
 /// Whether the file or folder `own` has all that `restored` has, with the same bytes.
-pub(super) fn has_same(own: &Path, restored: &Path) -> bool {
+pub(super) fn contains_same_files(own: &Path, restored: &Path) -> bool {
     versions_below(restored)
         .iter()
         .all(|(name, (_, bytes, _))| {

@@ -5,10 +5,10 @@ mod container;
 mod environment;
 mod files;
 pub(super) mod group;
-mod habits;
 pub(super) mod preloader;
 pub(super) mod running;
 mod rust;
+mod script_checks;
 mod torchrun;
 
 use std::fs::File;
@@ -57,6 +57,7 @@ const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
 /// Environment variable with the path of the restored checkpoint.
 const RESUME: &str = "BONFIRE_RESUME";
 
+/// Collects the folder, variables and secrets of a program while one attempt prepares to start the program.
 struct Launch<'a> {
     trial: &'a Trial<'a>,
     program: &'a Program,
@@ -64,12 +65,12 @@ struct Launch<'a> {
     folder: Folder,
     machine: Machine,
     variables: Variables,
-    /// Those that the spec names, as they were before bonfire added its own.
-    named: Variables,
+    /// The variables that the spec names, with the values from before bonfire added its own variables.
+    spec_variables: Variables,
     secrets: Vec<String>,
 }
 
-/// `sweep`: the spec with the search.
+/// Prepares and starts the program of an attempt. `sweep`: the spec with the search.
 ///
 /// # Errors
 /// How the attempt ends if the program cannot start.
@@ -85,14 +86,17 @@ pub(super) fn start<'a>(
     let image = program.image.as_deref().map(|name| launch.image(name));
     let image = image.transpose()?;
     let has_checkpoints = trial.begin.resume.is_some() || !program.checkpoint_files.is_empty();
-    let mut joined = group::join(trial, has_checkpoints || launch.is_shared())?;
-    let mut link = joined.others.as_mut().and_then(|others| others.team.take());
+    let mut rendezvous = group::join(trial, has_checkpoints || launch.is_shared())?;
+    let mut link = rendezvous
+        .connections
+        .as_mut()
+        .and_then(|connections| connections.team.take());
     let origin = launch.add_inputs(
         environment.as_ref(),
         preloader.as_deref(),
         link.as_mut().map(|(link, _)| link),
     )?;
-    let earlier = launch.move_in(origin.as_ref())?;
+    let initial_files = launch.enter_user_folder(origin.as_ref())?;
     let resume = launch
         .variables
         .0
@@ -109,17 +113,19 @@ pub(super) fn start<'a>(
     {
         eprintln!("torchrun's --master-port is left out: each trial gets a port of its own");
     }
-    let (others, launch_variables, ports) =
-        joined.launch(trial, command, local.threads, &launch.folder.error);
-    for (name, value) in launch_variables {
+    let (connections, rendezvous_variables, ports) =
+        rendezvous.release_port(trial, command, local.threads, &launch.folder.error);
+    for (name, value) in rendezvous_variables {
         launch.variables.set_default(program, name, value);
     }
-    if let Some(others) = &others {
-        let written = launch.write_membership(&others.membership);
+    if let Some(connections) = &connections {
+        let written = launch.write_membership(&connections.membership);
         written.map_err(io_failed("write the member list"))?;
     }
-    let all_upload = others.as_ref().is_some_and(|others| others.all_upload);
-    let group = others.map(|others| others.group);
+    let all_upload = connections
+        .as_ref()
+        .is_some_and(|connections| connections.all_upload);
+    let group = connections.map(|connections| connections.group);
     let shards = Shards::start(
         trial,
         launch.folder.shards.clone(),
@@ -173,7 +179,7 @@ pub(super) fn start<'a>(
         _environment: environment,
         cores,
         clients,
-        earlier,
+        initial_files,
         _ports: ports,
     })
 }
@@ -194,7 +200,7 @@ impl<'a> Launch<'a> {
             let text = format!("the {kind} {name} is not set in the environment of this worker");
             failed(Failure::Unusable, text)
         })?;
-        let named = variables.named(program);
+        let spec_variables = variables.named(program);
         variables.let_ranks_divide(program, local.threads);
         variables.0.extend(local.gpu_variables.iter().cloned());
         // A program may use its own MLflow server.
@@ -212,10 +218,10 @@ impl<'a> Launch<'a> {
         secrets.extend(local.data_address.clone());
         let folder = Folder::make(&trial.begin.spool, &local.trial_dir);
         let folder = folder.map_err(io_failed("make the trial's folder"))?;
-        set(&mut variables, "BONFIRE_PARAMS", &folder.params);
-        set(&mut variables, METRICS, &folder.metrics);
-        set(&mut variables, "BONFIRE_STOP", &folder.stop);
-        set(&mut variables, "BONFIRE_SAVES", &folder.saves);
+        set_path(&mut variables, "BONFIRE_PARAMS", &folder.params);
+        set_path(&mut variables, METRICS, &folder.metrics);
+        set_path(&mut variables, "BONFIRE_STOP", &folder.stop);
+        set_path(&mut variables, "BONFIRE_SAVES", &folder.saves);
         if program.image.is_none() {
             variables.add_import_path(&local.worker_dir);
         }
@@ -226,17 +232,17 @@ impl<'a> Launch<'a> {
             folder,
             machine: Machine::alone(),
             variables,
-            named,
+            spec_variables,
             secrets,
         })
     }
 
     fn warn_of_overwritten(&self) {
-        let mut given = self.variables.clone();
+        let mut program_variables = self.variables.clone();
         if self.local.engine.is_some() && !self.local.is_detached() {
-            given.0.remove("HOME"); // Apptainer only takes its own option for that
+            program_variables.0.remove("HOME"); // Apptainer takes the home folder only from its own option
         }
-        if let Some(text) = given.overwritten(&self.named)
+        if let Some(text) = program_variables.overwritten(&self.spec_variables)
             && self.trial.is_reporter()
         {
             self.trial.outbox.warn("env", &text);
@@ -250,9 +256,9 @@ impl<'a> Launch<'a> {
         }
     }
 
-    /// Must be called before the program starts.
+    /// Starts the watcher of `checkpoint.files` and the team, where needed. Must be called before the program starts.
     ///
-    /// - `restored`: the checkpoint from which it continues.
+    /// - `restored`: the checkpoint from which the program continues.
     fn watch(
         &self,
         command: &[String],
@@ -261,7 +267,7 @@ impl<'a> Launch<'a> {
     ) -> io::Result<(Option<Watched>, Option<Team>)> {
         let trial = self.trial;
         let program = self.program;
-        // Otherwise they have only met to restore the checkpoint.
+        // Otherwise the members needed the link only to restore the checkpoint.
         let link = link.filter(|_| self.is_shared() || !program.checkpoint_files.is_empty());
         let team = |service| link.map(|(link, phase)| Team::start(trial, link, phase, service));
         if program.checkpoint_files.is_empty() {
@@ -280,8 +286,11 @@ impl<'a> Launch<'a> {
         }
         let team = team(None).transpose()?;
         // Other launchers start a process for each GPU.
-        let on_each = Torchrun::find(command).and_then(|torchrun| torchrun.processes());
-        let on_each = on_each.unwrap_or(trial.spec.resources.gpu as u32).max(1);
+        let processes_per_member =
+            Torchrun::find(command).and_then(|torchrun| torchrun.processes());
+        let processes_per_member = processes_per_member
+            .unwrap_or(trial.spec.resources.gpu as u32)
+            .max(1);
         let members = trial
             .begin
             .member
@@ -294,7 +303,7 @@ impl<'a> Launch<'a> {
             restored,
             is_detached,
             team.as_ref().map(Team::handle),
-            on_each.saturating_mul(members.into()),
+            processes_per_member.saturating_mul(members.into()),
         )?;
         let from = trial.begin.order.from.as_ref();
         let watched = Watched::new(watcher, from.map(|from| from.step));
@@ -304,7 +313,7 @@ impl<'a> Launch<'a> {
     #[allow(unsafe_code)]
     fn command(&self, arguments: &[String]) -> Command {
         let mut executable = arguments.first().cloned().unwrap_or_default();
-        // Uses the binary of the worker, wherever it is installed. Its path is not valid any more after an upgrade.
+        // Uses the worker's own binary, in any location. After an upgrade, the binary's path is no longer valid.
         if executable == "bonfire" {
             let path = std::env::current_exe().ok().filter(|path| path.exists());
             let path = path.unwrap_or_else(|| SAME_BINARY.into());
@@ -385,7 +394,7 @@ impl<'a> Launch<'a> {
     }
 }
 
-fn set(variables: &mut Variables, name: &str, path: &Path) {
+fn set_path(variables: &mut Variables, name: &str, path: &Path) {
     let path = path.display().to_string();
     variables.0.insert(name.to_owned(), path);
 }

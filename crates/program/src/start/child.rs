@@ -1,4 +1,4 @@
-//! Runs a command. Its end wakes up the thread that waits for it, and its output goes to the trial's log.
+//! Runs a command. The command's exit wakes up the waiting thread, and the output goes to the trial's log.
 
 use std::io::{self, PipeWriter};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -22,9 +22,10 @@ use super::container::{Launcher, Running};
 use crate::report::exception::{as_shown, reason_line};
 use crate::report::log::Log;
 
-/// Number of lines after an exception that the reason of a failure quotes. Its message may have several.
+/// Number of lines after an exception that the reason of a failure quotes. The exception's message may have several lines.
 const LATER_LINES: usize = 3;
 
+/// A handle to a started command, with which the executor signals the command, waits for the exit and reads the last output.
 pub struct Child {
     pid: u32,
     log: Option<Log>,
@@ -36,7 +37,7 @@ pub struct Child {
 }
 
 impl Child {
-    /// Starts a command. `on_line` gets each line of its output.
+    /// Starts a command. `on_line` gets each line of the output.
     ///
     /// # Errors
     /// The command cannot be started.
@@ -59,7 +60,8 @@ impl Child {
         Child::start_with(spawn, launcher, trial, secrets, on_line)
     }
 
-    /// Like [`Child::start`]. `spawn` starts a child of this process that writes to the pipe, returns its id, and keeps no copy of the pipe.
+    /// Like [`Child::start`]. `spawn` starts a child of this process that writes to the pipe, and returns the child's id.
+    /// `spawn` must keep no copy of the pipe.
     pub fn start_with(
         spawn: impl FnOnce(PipeWriter) -> io::Result<u32>,
         launcher: Option<Launcher>,
@@ -96,26 +98,26 @@ impl Child {
 
     /// Whether the program has ended. Also reads the launcher's notes, if there is a container.
     pub fn has_ended(&mut self, trial: &Trial<'_>) -> bool {
-        // Read before the notes, so that they are complete if the command has ended.
+        // Read the flag first, so that the notes are complete if the command has ended.
         let has_ended = self.has_ended.load(Ordering::Acquire);
         let Some(container) = &mut self.container else {
             return has_ended;
         };
-        container.look(trial.outbox);
+        container.poll(trial.outbox);
         has_ended || container.has_ended()
     }
 
-    /// Whether somebody else has told its container to stop.
+    /// Whether somebody else has told the program's container to stop.
     pub fn is_stopped(&self) -> bool {
         self.container.as_ref().is_some_and(Running::is_stopped)
     }
 
-    /// Whether somebody else has sent SIGTERM to its container, and so perhaps to the program.
+    /// Whether somebody else has sent SIGTERM to the container, and so perhaps to the program.
     pub fn is_signalled(&self) -> bool {
         self.container.as_ref().is_some_and(Running::is_signalled)
     }
 
-    /// The process id of the program, while it runs.
+    /// The process id of the program, if the program is still running.
     pub fn program(&self) -> Option<u32> {
         let pid = self
             .container
@@ -137,7 +139,9 @@ impl Child {
         }
     }
 
-    /// Waits for `time`, until the command ends, or until the attempt must end. `is_ending`: the caller already knows that it must.
+    /// Waits for `time`, until the command ends, or until the attempt must end.
+    ///
+    /// - `is_ending`: the caller already knows that the attempt must end.
     pub fn wait(&self, trial: &Trial<'_>, time: Duration, is_ending: bool) {
         let has_ended = || self.has_ended.load(Ordering::Acquire);
         trial.inbox.wait_until(time, is_ending, has_ended);
@@ -149,8 +153,8 @@ impl Child {
             Some((status, kernel_oom)) => (Ok(status), kernel_oom),
             None => (wait_for(self.pid), None),
         };
-        let of_worker = || has_new_oom_kill(self.earlier_oom_kills);
-        (status, kernel_oom.unwrap_or_else(of_worker))
+        let worker_has_oom_kill = || has_new_oom_kill(self.earlier_oom_kills);
+        (status, kernel_oom.unwrap_or_else(worker_has_oom_kill))
     }
 
     /// The processes of the program that are still running.
@@ -206,8 +210,8 @@ fn wait_for(pid: u32) -> io::Result<ExitStatus> {
     Ok(ExitStatus::from_raw(status))
 }
 
-/// How long to wait after the end of a program for a SIGTERM that it may have had before this process. A program that saves at this signal
-/// ends with exit code 0, and must not count as complete. Slurm signals children before their parents.
+/// How long this process waits for a SIGTERM after the program has ended. The program may get the signal first: Slurm signals children
+/// before their parents. A program that saves at SIGTERM ends with exit code 0, and must not count as complete.
 pub fn signal_delay(status: &io::Result<ExitStatus>) -> Duration {
     let is_by_signal = |status: &ExitStatus| {
         status.signal() == Some(libc::SIGTERM) || status.code() == Some(128 + libc::SIGTERM)

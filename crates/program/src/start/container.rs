@@ -1,9 +1,9 @@
-//! The container of a trial, from its start to its end. The crate `launch` gets its image and makes its command.
+//! The container of a trial, from start to end. The crate `launch` gets the image and builds the command.
 
-mod lost;
+mod lost_files;
 mod running;
 mod trial;
 
-pub use self::lost::warn_of_lost_files;
+pub use self::lost_files::warn_of_lost_files;
 pub use self::running::Running;
 pub use self::trial::Launcher;

@@ -18,7 +18,7 @@ use bonfire_store::Lock;
 
 use crate::folder::{copy_file, copy_with, link_file, unpack};
 
-/// Maximum number of environments. The least recently used ones are deleted.
+/// Maximum number of environments. The least recently used environments are deleted.
 const ENVIRONMENTS_MAX: usize = 20;
 
 /// Changes when environments of earlier releases must not be used any more.
@@ -26,20 +26,20 @@ const FORMAT: u32 = 2;
 
 const ADD_PACKAGES: &str = include_str!("environment/add_packages.py");
 
-/// A folder in which `setup` was run.
+/// The cached result of a spec's `setup` command: a folder with the program's files and, if Python exists, a virtual environment.
 pub struct Environment {
     folder: PathBuf,
-    /// Locked by each executor that uses the environment, so that it is not deleted meanwhile.
-    _used: File,
+    /// Each executor that uses the environment holds this shared lock, which prevents deletion.
+    _usage_lock: File,
 }
 
 impl Environment {
-    /// Finds or creates the environment for a setup and an archive. Other slots that need it wait until it is complete.
+    /// Finds or creates the environment for a setup and an archive. Other slots that need the same environment wait until it is complete.
     ///
     /// - `parent`: the folder of all environments.
-    /// - `seen`: the variables for whose values the environment is valid.
-    /// - `variables`: the environment variables of the program. Those that activate the environment are added.
-    /// - `run`: runs a command and writes its output to the trial's log.
+    /// - `key_variables`: part of the cache key. The environment is only valid for these values.
+    /// - `variables`: the environment variables of the program. This call adds the variables that activate the environment.
+    /// - `run`: runs a command and writes the output to the trial's log.
     ///
     /// # Errors
     /// A message for the user.
@@ -47,13 +47,13 @@ impl Environment {
         parent: &Path,
         setup: &str,
         archive: Option<&LocalBlob>,
-        seen: &Variables,
+        key_variables: &Variables,
         variables: &mut Variables,
         run: &mut dyn FnMut(Command) -> Result<(), String>,
     ) -> Result<Environment, String> {
         let failed = |what: &str, e: &io::Error| format!("cannot {what}: {e}");
         let digest = archive.map_or_else(String::new, |archive| archive.blob.digest.hex());
-        let inputs = format!("{FORMAT}\n{digest}\n{:?}\n{setup}", seen.0);
+        let inputs = format!("{FORMAT}\n{digest}\n{:?}\n{setup}", key_variables.0);
         let key = Digest::of(inputs.as_bytes()).short();
         let folder = parent.join(&key);
         fs::create_dir_all(parent).map_err(|e| failed("make a folder for environments", &e))?;
@@ -65,8 +65,11 @@ impl Environment {
             locked.map_err(|e| failed("lock the environment", &e))
         };
         let _lock = take(Lock::EXCLUSIVE, "lock")?;
-        let _used = take(Lock::SHARED, "used")?;
-        let environment = Environment { folder, _used };
+        let _usage_lock = take(Lock::SHARED, "used")?;
+        let environment = Environment {
+            folder,
+            _usage_lock,
+        };
         if environment.ready_file().exists() {
             // The time of this file shows when the environment was last used.
             let _ = File::create(environment.ready_file());
@@ -91,18 +94,18 @@ impl Environment {
             packages.args(["-c", ADD_PACKAGES]).arg(environment.venv());
             run(packages)?;
         }
-        let mut of_setup = variables.clone();
-        environment.activate(&mut of_setup);
+        let mut setup_variables = variables.clone();
+        environment.activate(&mut setup_variables);
         if setup.contains("uv sync") {
-            // For the commands that follow it.
-            add_to_path(&mut of_setup, &environment.files().join(".venv"));
+            // For the commands that follow `uv sync`.
+            add_to_path(&mut setup_variables, &environment.files().join(".venv"));
         }
-        let mut shell = of_setup.command("sh");
+        let mut shell = setup_variables.command("sh");
         shell.arg("-c").arg(setup).current_dir(environment.files());
         let shared_memory = pod::own_shared_memory();
         let before = shared_memory.as_deref().map(pod::removable_names);
         run(shell)?;
-        // `setup` does not run again, so data that it has copied there must outlive this trial.
+        // `setup` does not run again, so data that `setup` has copied to shared memory must outlive this trial.
         if let Some((folder, before)) = shared_memory.zip(before) {
             let pinned = pod::pin_new_names(&folder, &before);
             pinned.map_err(|e| failed("keep the files of setup in /dev/shm", &e))?;
@@ -115,8 +118,8 @@ impl Environment {
 
     fn finish(&self) -> io::Result<()> {
         let files = self.files();
-        let own = packages::environments_in(&files);
-        for venv in own.iter().chain([&self.venv()]) {
+        let project_venvs = packages::environments_in(&files);
+        for venv in project_venvs.iter().chain([&self.venv()]) {
             packages::redirect_editable(venv, &files)?;
         }
         if let Some(venv) = packages::uv_environment(&files) {
@@ -154,7 +157,7 @@ impl Environment {
         }
         if let Some(venv) = packages::uv_environment(&self.files()) {
             add_to_path(variables, &venv);
-            // `uv run` uses the trial's copy, and would warn of another one.
+            // `uv run` uses the trial's copy, and would warn if this variable named another environment.
             variables.0.remove("VIRTUAL_ENV");
         }
     }
@@ -192,13 +195,13 @@ impl Environment {
     }
 }
 
-/// Puts the commands of a virtual environment before all others.
+/// Puts the commands of a virtual environment first in `PATH`.
 fn add_to_path(variables: &mut Variables, venv: &Path) {
     let path = variables.0.entry("PATH".to_owned()).or_default();
     *path = format!("{}:{path}", venv.join("bin").display());
 }
 
-/// Deletes the least recently used environments, except those that are in use or being created.
+/// Deletes the least recently used environments, except environments that are in use or being created.
 fn delete_oldest(parent: &Path) {
     let entries = fs::read_dir(parent)
         .into_iter()
@@ -214,8 +217,11 @@ fn delete_oldest(parent: &Path) {
     folders.sort_by_key(last_use);
     let excess = folders.len().saturating_sub(ENVIRONMENTS_MAX - 1);
     for folder in &folders[..excess] {
-        let locks = ["lock", "used"]
-            .map(|end| Lock::EXCLUSIVE.creating().take(&folder.with_extension(end)));
+        let locks = ["lock", "used"].map(|extension| {
+            Lock::EXCLUSIVE
+                .creating()
+                .take(&folder.with_extension(extension))
+        });
         if locks.iter().all(Result::is_ok) {
             // Without `ready`, what is left is not used and only takes up space.
             let _ = fs::remove_file(folder.join("ready"));
@@ -241,7 +247,7 @@ mod tests {
             let last_use = SystemTime::UNIX_EPOCH + Duration::from_secs(age);
             ready.set_modified(last_use).unwrap();
         }
-        let _used = Lock::SHARED
+        let _usage_lock = Lock::SHARED
             .creating()
             .take(&parent.join("00.used"))
             .unwrap();

@@ -1,4 +1,4 @@
-//! Fills the working directory of a program, and restores its checkpoint. The first member on a machine does that for the others there.
+//! Fills the working directory of a program, and restores the checkpoint. The first member on a machine does that for all members there.
 
 use std::fs;
 use std::io;
@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::environment::Environment;
 use super::preloader::Preloader;
-use super::{Launch, RESUME, group, habits, run_to_end, set};
+use super::{Launch, RESUME, group, run_to_end, script_checks, set_path};
 use crate::error::{io_failed, root_cause};
 use crate::folder::{self, Origin};
 use crate::here;
@@ -33,12 +33,12 @@ impl Launch<'_> {
         let archive = self.local.archive.as_ref();
         let mut run = |command: Command| run_to_end(trial, command, &self.secrets, || {});
         let parent = self.local.worker_dir.join("environments");
-        let seen = self.variables.affecting_setup(self.program);
+        let key_variables = self.variables.affecting_setup(self.program);
         let created = Environment::ensure(
             &parent,
             setup,
             archive,
-            &seen,
+            &key_variables,
             &mut self.variables,
             &mut run,
         );
@@ -49,7 +49,7 @@ impl Launch<'_> {
         Ok(Some(created))
     }
 
-    /// Provides the files, the data, the checkpoint and the parameters. `link`: to the other members, which do the same meanwhile.
+    /// Provides the files, the data, the checkpoint and the parameters. `link` connects to the other members, which do the same meanwhile.
     pub(super) fn add_inputs(
         &mut self,
         environment: Option<&Environment>,
@@ -62,7 +62,8 @@ impl Launch<'_> {
                 spool: trial.begin.spool.clone(),
                 trial: self.local.trial_dir.clone(),
             };
-            self.machine = Machine::find(link, folders).map_err(|e| self.missed_others(e))?;
+            self.machine =
+                Machine::find(link, folders).map_err(|e| self.end_after_link_error(e))?;
         }
         // A preloader needs the files in any case.
         if self.owns_folder() || preloader.is_some() {
@@ -70,30 +71,30 @@ impl Launch<'_> {
         }
         self.add_kernel_tools()
             .map_err(io_failed("write cubecl.toml"))?;
-        // Restored files count as written by the program, but only on the first member: the others have the same.
-        let note = || note_sent(&trial.begin.spool).map_err(io_failed("list the files"));
+        // Restored files count as written by the program, but only on the first member: the other members have the same files.
+        let record_files = || note_sent(&trial.begin.spool).map_err(io_failed("list the files"));
         if trial.is_reporter() {
-            note()?;
+            record_files()?;
         } else if let Some(host) = self.machine.host.as_ref().filter(|_| !self.owns_folder()) {
-            let shared = self.folder.work_in(&host.trial);
+            let shared = self.folder.share_work_folder(&host.trial);
             shared.map_err(io_failed("use the shared working directory"))?;
         }
         let members = trial.begin.order.members.len();
         if members > 1 && trial.is_reporter() {
             let is_split = self.machine.members < members;
-            habits::warn(trial, self.program, &self.folder.work, is_split);
+            script_checks::warn(trial, self.program, &self.folder.work, is_split);
         }
         let origin = self.restore(&mut link)?;
         if self.owns_folder() && !trial.is_reporter() {
-            note()?;
+            record_files()?;
         }
         if !self.local.data.is_empty() {
             let linked = self.folder.link_data(&self.local.data);
             linked.map_err(io_failed("link the data"))?;
-            set(&mut self.variables, "BONFIRE_DATA", &self.folder.data);
+            set_path(&mut self.variables, "BONFIRE_DATA", &self.folder.data);
         }
         if let Some(folder) = &self.local.data_folder {
-            set(&mut self.variables, "BONFIRE_DATA", folder);
+            set_path(&mut self.variables, "BONFIRE_DATA", folder);
         }
         if let Some(address) = &self.local.data_address {
             self.variables
@@ -119,7 +120,7 @@ impl Launch<'_> {
                     format!("parameter_file: {name} {problem}"),
                 )
             })?;
-            // The file may be a link to that of other trials.
+            // The file may be a link to a file that other trials use.
             fs::remove_file(&path)
                 .and_then(|()| fs::write(&path, text))
                 .map_err(io_failed("write parameter_file"))?;
@@ -130,32 +131,34 @@ impl Launch<'_> {
     }
 
     /// With `workdir: here`, makes the user's folder the working directory.
-    pub(super) fn move_in(
+    pub(super) fn enter_user_folder(
         &mut self,
         restored: Option<&Origin>,
     ) -> Result<here::Earlier, AttemptEnd> {
-        let Some(place) = &self.program.here else {
+        let Some(location) = &self.program.here else {
             return Ok(here::Earlier::default());
         };
         let unusable = |error: io::Error| {
             failed(
                 Failure::Command,
-                format!("cannot work in {}: {error}", place.folder),
+                format!("cannot work in {}: {error}", location.folder),
             )
         };
-        fs::read_dir(&place.folder).map_err(unusable)?;
-        self.folder.work = place.folder.clone().into();
+        fs::read_dir(&location.folder).map_err(unusable)?;
+        self.folder.work = location.folder.clone().into();
         if let Some(Origin { path, .. }) = restored {
             let own = self.folder.work.join(path);
             let _reading = self.trial.outbox.storing();
-            // The user's file may be a later save, half of one, or that of a fork's parent.
-            let is_of_trial = self
+            // The user's file may be a later save, half of a save, or a save of a fork's parent.
+            let matches_checkpoint_files = self
                 .program
                 .checkpoint_files
                 .iter()
                 .any(|pattern| checkpoint_above(pattern, path).is_some());
-            if is_of_trial && here::has_same(&own, &self.folder.private.join(path)) {
-                set(&mut self.variables, RESUME, &own);
+            if matches_checkpoint_files
+                && here::contains_same_files(&own, &self.folder.private.join(path))
+            {
+                set_path(&mut self.variables, RESUME, &own);
             } else if !self
                 .program
                 .command
@@ -175,7 +178,7 @@ impl Launch<'_> {
         if !self.trial.is_reporter() {
             return Ok(here::Earlier::default());
         }
-        // The restored files are no outputs.
+        // The restored files are not outputs.
         note_sent(&self.trial.begin.spool).map_err(io_failed("list the files"))?;
         // An earlier start may have written matches that were lost with its worker.
         let keep = self
@@ -184,13 +187,13 @@ impl Launch<'_> {
             .as_deref()
             .filter(|_| self.trial.id().attempt.0 == 1);
         Ok(here::Earlier {
-            matches: here::matches(&self.folder.work, keep.unwrap_or_default())
+            keep_matches: here::keep_matches(&self.folder.work, keep.unwrap_or_default())
                 .map_err(unusable)?,
             restored: versions_below(&self.folder.private).into_iter().collect(),
         })
     }
 
-    /// Whether this member fills its working directory, and keeps the files in it.
+    /// Whether this member fills its working directory, and keeps the files there.
     pub(super) fn owns_folder(&self) -> bool {
         !self.is_shared() || self.machine.host.is_none()
     }
@@ -237,7 +240,7 @@ impl Launch<'_> {
         // The host moves the files next.
         self.wait_for_all(link)?;
         let (path, origin) = self.folder.place_checkpoint().map_err(not_restored)?;
-        set(&mut self.variables, RESUME, &path);
+        set_path(&mut self.variables, RESUME, &path);
         if let Some(Origin { path, .. }) = &origin {
             eprintln!("restored {} of step {step}", path.display());
         }
@@ -265,7 +268,7 @@ impl Launch<'_> {
             params["needs_times"] = json!(true);
         }
         if self.is_shared() {
-            // For `bonfire.save`: so many of all workers have this working directory.
+            // For `bonfire.save`: the number of workers that share this working directory, and the number of all workers.
             params["sharing"] = json!([self.machine.members, order.members.len().max(1)]);
         }
         self.extend_plan(&mut params);
@@ -299,13 +302,14 @@ impl Launch<'_> {
 
     fn wait_for_all(&self, link: &mut Option<&mut Link>) -> Result<(), AttemptEnd> {
         let all = link.as_mut().map(|link| link.exchange(&true)).transpose();
-        all.map(drop).map_err(|e| self.missed_others(e))
+        all.map(drop).map_err(|e| self.end_after_link_error(e))
     }
 
-    /// The member that has left reports the cause, such as a damaged checkpoint. This one must not be faster.
-    fn missed_others(&self, error: io::Error) -> AttemptEnd {
-        let told = self.trial.requested_end().map(AttemptEnd::on_order);
-        told.or_else(|| group::wait_for_restart(self.trial, true))
+    /// The member that has left reports the cause, such as a damaged checkpoint. This member must not report a failure first.
+    fn end_after_link_error(&self, error: io::Error) -> AttemptEnd {
+        let requested = self.trial.requested_end().map(AttemptEnd::on_order);
+        requested
+            .or_else(|| group::wait_for_restart(self.trial, true))
             .unwrap_or_else(|| io_failed("wait for the other workers")(error))
     }
 }

@@ -30,57 +30,64 @@ use crate::team::link::Link;
 /// Longer than the leader takes to notice that a worker has died. The leader itself excuses a failure while another worker is silent.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The leader finds lost members. Others may take hours to unpack a checkpoint.
+/// Very long, because the leader detects lost members, and a live member may take hours to unpack a checkpoint.
 const TEAM_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// Before the port in a member's address: it can form a team. Earlier releases read that as the sign of the number. Unlike the abilities,
-/// which not every leader sends, all members see the same addresses.
+/// A member that can form a team puts this mark before the port in its address. Earlier releases read the mark as the sign of the number.
+/// The mark is in the address because all members see the same addresses, while not every leader sends the abilities.
 const TEAM_MARK: &str = "+";
 
 /// Environment variables with which the processes of a trial find each other.
 type LaunchVariables = BTreeMap<&'static str, String>;
 
-/// The other workers of an attempt.
+/// This member's connections to the other workers of an attempt.
 pub struct Others {
     pub group: Group,
     /// Whether all workers can upload their own files of a shared checkpoint.
     pub all_upload: bool,
-    /// The second connections, if they were asked for and no worker is of an earlier release.
+    /// A second set of connections, for the team. Set if the caller needs a team and no worker runs an earlier release.
     pub team: Option<(Link, Phase)>,
-    /// The programs can connect to each other with the ports and keys of their workers, which listen no more.
+    /// The programs can connect to each other with the ports and keys of their workers, because the workers no longer listen.
     pub membership: Membership,
 }
 
-/// The connections to the other workers of an attempt.
+/// The result of [`connect`]: the connections to the other workers, the master's address, and this member's reserved port.
 struct Connected {
-    others: Others,
+    connections: Others,
     /// Becomes `MASTER_ADDR` and `MASTER_PORT`.
     master_address: (String, u16),
-    port: (TcpListener, Vec<PortClaim>),
+    port: ReservedPort,
 }
 
-/// A member that knows where the processes of its trial meet.
+/// A port that is held for the program.
+struct ReservedPort {
+    /// Keeps the port free until the program starts.
+    _listener: TcpListener,
+    /// The claims on all ports that the program uses.
+    claims: Vec<PortClaim>,
+}
+
+/// Where the processes of a trial meet. A member holds this state from [`join`] until the program is about to start.
 pub struct Joined {
-    pub others: Option<Others>,
+    pub connections: Option<Others>,
     variables: LaunchVariables,
     nodes: Nodes,
-    /// The listener keeps the port free until the program starts.
-    port: (TcpListener, Vec<PortClaim>),
+    port: ReservedPort,
 }
 
-/// Connects to the other workers of the attempt, if there are any. `needs_team` must be the same for all.
+/// Connects to the other workers of the attempt, if there are any. `needs_team` must be the same for all members.
 ///
 /// # Errors
-/// How the attempt ends if it must stop.
+/// The end of the attempt, if the attempt must stop.
 pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
     let label = &trial.begin.order.label;
     let has_gpu = trial.spec.resources.gpu > 0.0;
-    let mut all = LaunchVariables::new();
+    let mut variables = LaunchVariables::new();
     let member = trial.begin.member.as_ref();
     let Some(member) = member.filter(|member| member.members > 1) else {
         let (port, listener, claim) = reserve_port(None)?;
         let nodes = Nodes::single(port);
         if is_elastic(trial) {
-            all.extend(variables(
+            variables.extend(member_variables(
                 &only_member(),
                 nodes.host.clone(),
                 port,
@@ -89,62 +96,71 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
             ));
         }
         return Ok(Joined {
-            others: None,
-            variables: all,
+            connections: None,
+            variables,
             nodes,
-            port: (listener, vec![claim]),
+            port: ReservedPort {
+                _listener: listener,
+                claims: vec![claim],
+            },
         });
     };
     let connected = connect(trial, member, needs_team)?;
     let (host, port) = connected.master_address;
-    all.extend(variables(member, host, port, label, has_gpu));
+    variables.extend(member_variables(member, host, port, label, has_gpu));
     let nodes = Nodes {
         count: member.members,
         rank: member.id,
-        host: all.get("MASTER_ADDR").cloned().unwrap_or_default(),
+        host: variables.get("MASTER_ADDR").cloned().unwrap_or_default(),
         port,
     };
     Ok(Joined {
-        others: Some(connected.others),
-        variables: all,
+        connections: Some(connected.connections),
+        variables,
         nodes,
         port: connected.port,
     })
 }
 
 impl Joined {
-    /// Frees the port for the program. The claims must be kept as long as the program runs.
+    /// Frees the port for the program, and completes the variables. The caller must keep the claims as long as the program runs.
     ///
     /// - `threads`: for all processes of the command together.
     /// - `error_file`: where PyTorch records an error.
-    pub fn launch(
+    pub fn release_port(
         self,
         trial: &Trial<'_>,
         command: &[String],
         threads: usize,
         error_file: &Path,
     ) -> (Option<Others>, LaunchVariables, Vec<PortClaim>) {
-        let mut all = self.variables;
+        let mut variables = self.variables;
         let torchrun = Torchrun::find(command);
-        if self.others.is_some() || torchrun.is_some() {
-            all.insert("TORCHELASTIC_ERROR_FILE", error_file.display().to_string());
+        if self.connections.is_some() || torchrun.is_some() {
+            variables.insert("TORCHELASTIC_ERROR_FILE", error_file.display().to_string());
         }
-        all.extend(torchrun::defaults(&self.nodes));
+        variables.extend(torchrun::defaults(&self.nodes));
         if let Some(found) = torchrun {
             let has_gpu = trial.spec.resources.gpu > 0.0;
-            torchrun::adapt(&mut all, &self.nodes, found.processes(), threads, has_gpu);
+            torchrun::adapt(
+                &mut variables,
+                &self.nodes,
+                found.processes(),
+                threads,
+                has_gpu,
+            );
         }
-        (self.others, all, self.port.1)
+        (self.connections, variables, self.port.claims)
     }
 }
 
-/// Must be called when a program has failed. If another worker is gone, or their number may change, the reason may be a lost worker. The
+/// Must be called when a program has failed. If another worker is gone, or the trial is elastic, the reason may be a lost worker. The
 /// leader then stops this member, and starts the trial again. Returns that end if the order comes.
 pub fn wait_for_restart(trial: &Trial<'_>, misses_worker: bool) -> Option<AttemptEnd> {
-    let has_others = trial.begin.order.members.len() > 1;
+    let has_peers = trial.begin.order.members.len() > 1;
     let since = Instant::now();
     let progress = trial.outbox.progress_reporter();
-    while (misses_worker || is_elastic(trial) && has_others) && since.elapsed() < RESTART_TIMEOUT {
+    while (misses_worker || is_elastic(trial) && has_peers) && since.elapsed() < RESTART_TIMEOUT {
         progress();
         if let Some(save) = trial.inbox.wait_end(READ_INTERVAL) {
             return Some(AttemptEnd::on_order(save));
@@ -157,7 +173,7 @@ fn is_elastic(trial: &Trial<'_>) -> bool {
     trial.spec.resources.min_workers() < trial.spec.resources.workers
 }
 
-/// A program that was written for several workers needs their variables also if it has only one.
+/// A program that was written for several workers needs the group's variables even on a single worker.
 fn only_member() -> MemberInfo {
     MemberInfo {
         id: 0,
@@ -172,7 +188,7 @@ fn only_member() -> MemberInfo {
     }
 }
 
-/// A free port. It stays free as long as the listener exists.
+/// Finds a free port. The port stays free as long as the listener exists.
 fn reserve_port(range: Option<PortRange>) -> Result<(u16, TcpListener, PortClaim), AttemptEnd> {
     let listener = ports::listen(range, |port| TcpListener::bind(("0.0.0.0", port)));
     let reserved = listener.and_then(|(listener, claim)| {
@@ -182,22 +198,22 @@ fn reserve_port(range: Option<PortRange>) -> Result<(u16, TcpListener, PortClaim
     reserved.map_err(io_failed("reserve a port"))
 }
 
-/// Waits until all members are ready, and connects to them.
+/// Waits until all members are ready, and connects to each member.
 ///
 /// # Errors
-/// How the attempt ends if it must stop.
+/// The end of the attempt, if the attempt must stop.
 fn connect(
     trial: &Trial<'_>,
     member: &MemberInfo,
     needs_team: bool,
 ) -> Result<Connected, AttemptEnd> {
-    // Keeps a port free until the program starts. Only that of the first member is used.
+    // Keeps a port free until the program starts. Only the first member's port is used.
     let (port, reserved, claim) = reserve_port(member.ports.filter(|_| member.id == 0))?;
     let identity = Identity::new(member.encrypts).map_err(io_failed("make a key"))?;
     let key = format!("{} {TEAM_MARK}{port}", identity.key());
     let (listener, own_claim) = peers::listen(trial, member, &key)?;
     let mut claims = vec![claim];
-    // Other programs do not listen there, so further trials can have that port of a small range.
+    // Only Rust programs listen on the worker's port. Otherwise further trials can have that port, which matters in a small range.
     claims.extend(trial.spec.has_settings_for_rust().then_some(own_claim));
     let listen = listener.local_addr().map_err(io_failed("open a port"))?;
     let invalid = || io_failed("read the member list")(io::Error::other("an address is invalid"));
@@ -213,8 +229,8 @@ fn connect(
     let master_address = master_address.ok_or_else(invalid)?;
     let members: Vec<Member> = members.into_iter().map(|(member, _)| member).collect();
     let inbox = trial.inbox.clone();
-    // Once the program runs, an order alone does not end the connections: the workers need them until its checkpoints are stored. A new
-    // member list shows that one is gone. If it is only cut off from the coordinator, it would answer for ever and upload nothing.
+    // Once the program runs, an order alone does not end the connections: the workers need them until the checkpoints are stored. A new
+    // member list shows that a worker is gone. A worker that is only cut off from the coordinator would answer for ever and upload nothing.
     let is_connected = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_connected);
     let must_end = Box::new(move || {
@@ -230,13 +246,16 @@ fn connect(
             if !needs_team || !peers.iter().all(has_mark) {
                 return Ok((group, None));
             }
-            // A member that still waits for first connections would take a second one for that.
+            // A member that still waits for group connections would mistake a team connection for a group connection.
             group.barrier(0)?;
             let phase = Phase::default();
             let cancel = phase.canceller(trial);
-            let second =
+            let team_group =
                 Group::connect(rank, &members, &identity, &listener, TEAM_TIMEOUT, cancel)?;
-            Ok((group, Some((Link::new(second.outlast_outages()?), phase))))
+            Ok((
+                group,
+                Some((Link::new(team_group.outlast_outages()?), phase)),
+            ))
         });
     let (group, team) = connected.map_err(|e| match trial.requested_end() {
         Some(save) => AttemptEnd::on_order(save),
@@ -245,7 +264,7 @@ fn connect(
     is_connected.store(true, Ordering::Relaxed);
     let all_upload = peers.iter().all(|peer| peer.abilities.has(DIRECT_UPLOADS));
     Ok(Connected {
-        others: Others {
+        connections: Others {
             group,
             all_upload,
             team,
@@ -257,12 +276,15 @@ fn connect(
             },
         },
         master_address,
-        port: (reserved, claims),
+        port: ReservedPort {
+            _listener: reserved,
+            claims,
+        },
     })
 }
 
-/// The variables that torchrun sets, and others that Lightning and accelerate need. `run_id`: the same for all members.
-fn variables(
+/// The variables that torchrun sets, and further variables that Lightning and accelerate need. `run_id`: the same for all members.
+fn member_variables(
     member: &MemberInfo,
     host: String,
     port: u16,
@@ -341,7 +363,7 @@ mod tests {
             encrypts: false,
         };
         let value = |name: &str, member: &MemberInfo| {
-            let variables = variables(member, "10.0.0.1".to_owned(), 4_000, "a/0", false);
+            let variables = member_variables(member, "10.0.0.1".to_owned(), 4_000, "a/0", false);
             let found = variables.into_iter().find(|(n, _)| *n == name);
             found.map(|(_, value)| value).unwrap_or_default()
         };

@@ -1,8 +1,8 @@
-//! Starts the trials of a Python function (`bonfire.tune`) as forks of a process that has already imported its modules.
+//! Starts the trials of a Python function (`bonfire.tune`) as forks of a process that has already imported the function's modules.
 //!
-//! Each executor has at most one such preloader. It is `python/bonfire/_runner/_preload.py`, which comes with the files of the sweep. On its
-//! standard input, a socket, it gets a line of JSON for each trial, and answers with the id of the trial's process. It forks twice, so that
-//! this process becomes a child of the executor, like any other program.
+//! Each executor has at most one such preloader: `python/bonfire/_runner/_preload.py`, which comes with the files of the sweep. For each
+//! trial, the preloader reads a line of JSON from standard input, which is a socket, and answers with the id of the trial's process.
+//! The preloader forks twice, so that the trial's process becomes a child of the executor, like any other program.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, ErrorKind, PipeWriter, Write};
@@ -28,19 +28,21 @@ use serde_json::json;
 use crate::folder::copy;
 use crate::poll::READ_INTERVAL;
 
-/// The folder among a program's files with the function and its values. Only the preloader needs it.
-const FUNCTION: &str = ".bonfire-function";
+/// The folder among a program's files with the function and its values. Only the preloader needs this folder.
+const FUNCTION_FOLDER: &str = ".bonfire-function";
 /// The second word of a command that runs a function.
-const SCRIPT: &str = ".bonfire-function/_preload.py";
+const PRELOAD_SCRIPT: &str = ".bonfire-function/_preload.py";
 /// A preloader that has had no trial for this long is ended, to free its memory.
 pub const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Dropping it ends the process and deletes its files. No trial may run then.
+/// A handle to the Python process that imports a function's modules once, and then forks for each trial.
+///
+/// Dropping the handle ends the process and deletes the preloader's files. No trial may run at that time.
 pub struct Preloader {
     /// Describes all that imports may depend on.
     key: String,
     folder: PathBuf,
-    /// The id of the process and the connection to it, from the first trial on.
+    /// The preloader's process id and socket. Set from the first trial on.
     process: Option<(u32, UnixStream)>,
 }
 
@@ -51,14 +53,19 @@ fn is_running(pid: u32) -> bool {
 }
 
 impl Preloader {
-    /// Keeps the `current` preloader if it suits the program. Otherwise ends it, and provides a new one if the program is a function.
+    /// Ends the `current` preloader unless it suits the program. Provides a replacement if the program is a function.
     pub fn select(
         current: &mut Option<Preloader>,
         trial: &Trial<'_>,
         program: &Program,
         local: &LocalProgram,
     ) {
-        if program.image.is_some() || program.command.get(1).is_none_or(|word| word != SCRIPT) {
+        if program.image.is_some()
+            || program
+                .command
+                .get(1)
+                .is_none_or(|word| word != PRELOAD_SCRIPT)
+        {
             *current = None;
             return;
         }
@@ -93,15 +100,18 @@ impl Preloader {
             remove(&self.folder)?;
             fs::create_dir_all(&files)?;
             fill(&files)?;
-            fs::rename(files.join(FUNCTION), self.folder.join(FUNCTION))?;
+            fs::rename(
+                files.join(FUNCTION_FOLDER),
+                self.folder.join(FUNCTION_FOLDER),
+            )?;
         }
         copy(&files, work)
     }
 
-    /// Starts the process of a trial, and returns its id. If the preloader ends instead, that is the process of the trial.
+    /// Starts the process of a trial, and returns the process id. If the preloader ends instead, the preloader counts as that process.
     ///
     /// - `command`: what would start the trial without a preloader.
-    /// - `cores`: those on which the trial may run; empty for all.
+    /// - `cores`: the cores on which the trial may run; empty for all.
     ///
     /// # Errors
     /// The command cannot be started, or the attempt must end.
@@ -119,7 +129,7 @@ impl Preloader {
             "cores": cores,
             "output": format!("/proc/{}/fd/{}", std::process::id(), output.as_raw_fd()),
         });
-        // Until it answers, it belongs to this attempt, and may have its output open.
+        // Until the answer arrives, the preloader belongs to this attempt, and may have the attempt's output open.
         tree::spare(None);
         let (pid, socket) = match self.process.take() {
             Some(process) => process,

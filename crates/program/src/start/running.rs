@@ -1,4 +1,4 @@
-//! A program that has started: its processes, what the start has prepared, and the parts that read its reports and save its checkpoints.
+//! A program that has started: the processes, what the start has prepared, and the parts that read reports and save checkpoints.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,11 +23,11 @@ use crate::save::saver::CheckpointSaver;
 use crate::save::watch::Exit;
 use crate::team::Team;
 
-/// The result of a start. Each part owns its state, and no part knows this type.
+/// Holds all that the executor needs while a program runs. Each part owns its state, and no part knows this type.
 pub struct RunningProgram<'a> {
     pub trial: &'a Trial<'a>,
     pub program: &'a Program,
-    /// Whether Docker or Podman has started the program, so that its processes are not descendants of the executor.
+    /// Whether Docker or Podman has started the program, so that the program's processes are not descendants of the executor.
     pub is_detached: bool,
     pub folder: Folder,
     pub(super) variables: Variables,
@@ -42,8 +42,8 @@ pub struct RunningProgram<'a> {
     pub(super) _environment: Option<Environment>,
     pub(super) cores: Cores,
     pub clients: Clients,
-    /// For a program in place: the files from before the start.
-    pub(super) earlier: Earlier,
+    /// With `workdir: here`: the files that existed before the start.
+    pub(super) initial_files: Earlier,
     pub(super) _ports: Vec<PortClaim>,
 }
 
@@ -113,13 +113,13 @@ impl RunningProgram<'_> {
         }
     }
 
-    /// See [`here::move_out`].
+    /// See [`here::collect_outputs`].
     pub fn move_out(&self) {
-        here::move_out(
+        here::collect_outputs(
             self.trial,
             self.program.keep.as_deref(),
             &self.folder,
-            &self.earlier,
+            &self.initial_files,
         );
     }
 

@@ -10,7 +10,7 @@ use bonfire_domain::search::Goal;
 use bonfire_domain::spec::Period;
 use serde_json::{Value, json};
 
-use super::{Launch, set};
+use super::{Launch, set_path};
 
 /// burn's GPU backends take their settings from the first of these files in the working directory.
 const KERNEL_SETTINGS: [&str; 4] = ["cubecl.toml", "CubeCL.toml", "burn.toml", "Burn.toml"];
@@ -24,7 +24,7 @@ impl Launch<'_> {
             .truncate(true)
             .mode(0o600)
             .open(&path)?;
-        set(&mut self.variables, "BONFIRE_GROUP", &path);
+        set_path(&mut self.variables, "BONFIRE_GROUP", &path);
         file.write_all(membership.to_text().as_bytes())
     }
 
@@ -44,7 +44,7 @@ impl Launch<'_> {
             Some(Period::Never) => (None, None),
             None => return,
         };
-        // With rungs in steps, constraints or several objectives, the program cannot tell which of its epochs the search needs.
+        // With rungs in steps, constraints or several objectives, the program cannot tell which epochs the search needs.
         if self.program.by_steps || !trial.judged_metrics.is_empty() {
             epochs = Some(1);
         }
@@ -57,7 +57,7 @@ impl Launch<'_> {
         });
     }
 
-    /// Gives the program the NVRTC that built-in models use on its GPU, and a cache that outlasts the trial. The spec's `env` wins.
+    /// Gives the program the NVRTC that built-in models use on the same GPU, and a cache that outlasts the trial. The spec's `env` wins.
     pub(super) fn add_kernel_tools(&mut self) -> io::Result<()> {
         for (name, value) in &self.local.kernel_variables {
             match name.as_str() {

@@ -1,12 +1,12 @@
-//! Environment variables for programs that start `torchrun` themselves. Each worker of the trial is one of its nodes.
+//! Environment variables for programs that start `torchrun` themselves. Each worker of the trial is a torchrun node.
 
 use std::collections::BTreeMap;
 
-/// The workers of an attempt, as seen by one of them.
+/// What torchrun must know about the workers of an attempt: the node count, this node's rank, and the master's address.
 pub struct Nodes {
     pub count: u16,
     pub rank: u16,
-    /// Where the first one listens.
+    /// Where the first node listens.
     pub host: String,
     pub port: u16,
 }
@@ -22,7 +22,8 @@ impl Nodes {
     }
 }
 
-/// torchrun takes the default of each option from a variable `PET_OPTION`. All programs get these, since a script may start it, too.
+/// torchrun takes the default of each option from a variable `PET_OPTION`. All programs get these variables, since a script may start
+/// torchrun, too.
 pub fn defaults(nodes: &Nodes) -> [(&'static str, String); 4] {
     let host = if nodes.host.contains(':') {
         format!("[{}]", nodes.host)
@@ -39,8 +40,8 @@ pub fn defaults(nodes: &Nodes) -> [(&'static str, String); 4] {
 
 /// Sets the variables that torchrun passes on to its processes unchanged.
 ///
-/// - `processes`: their number on each node, if it is known.
-/// - `threads`: for all of them together.
+/// - `processes`: the number of processes on each node, if known.
+/// - `threads`: the total for all processes of a node.
 pub fn adapt(
     variables: &mut BTreeMap<&'static str, String>,
     nodes: &Nodes,

@@ -1,4 +1,4 @@
-//! The executor's side of a container of Docker or Podman. It talks to `launcher.sh` through files in the attempt's folder.
+//! The executor's side of a container of Docker or Podman. The executor talks to `launcher.sh` through files in the attempt's folder.
 
 use std::fs::{self, File};
 use std::io::{self, PipeReader, PipeWriter, Write};
@@ -22,28 +22,28 @@ use nix::unistd::mkfifo;
 
 /// How long the engine may take to start a container. Some storage drivers copy the whole image first.
 const START_MAX: Duration = Duration::from_secs(900);
-/// How long to wait for killed processes to end, and for the engine to remove their container by itself.
+/// How long to wait for killed processes to end, and for the engine to remove the container by itself.
 const END_MAX: Duration = Duration::from_secs(10);
 /// The file with the output of the engine's command.
-const MESSAGES: &str = "engine";
+const ENGINE_OUTPUT_FILE: &str = "engine";
 /// The smallest capacity that a pipe can have.
 const PIPE_BYTES: usize = 4_096;
-/// The start of the line with which `start.sh` reports a home that it cannot read.
+/// The start of the line with which `start.sh` reports an unreadable home folder.
 const UNREADABLE_HOME: &str = "the worker's user may not read the home folder";
 
-/// The container of a trial, from before its start until it is removed.
+/// Controls and monitors a trial's Docker or Podman container, from before the start until the removal.
 pub struct Running {
     runtime: Runtime,
     spool: PathBuf,
     /// Set if the kernel enforces `resources.memory`.
     memory_bytes_max: Option<u64>,
-    /// The container ends when this is closed.
+    /// The pipe that carries secrets and signals to the launcher. The container ends when this pipe is closed.
     orders: Option<File>,
-    /// A write end of the output pipe. Without it, the reader would see the end of the output before the launcher has opened the pipe.
+    /// A write end of the output pipe. Without this handle, the reader would see the end of the output before the launcher opens the pipe.
     output: Option<File>,
     notes: Notes,
     began: Instant,
-    /// Whether the program counts as ended without an exit status: it must be killed, or its container has not started in time.
+    /// Whether the program counts as ended without an exit status: the program must be killed, or the container has not started in time.
     is_given_up: bool,
 }
 
@@ -51,7 +51,7 @@ impl Running {
     /// Creates the launcher's pipes. Also returns a reader for the program's output, and a file for the output of `docker run`. If both
     /// wrote to one pipe, the last lines and the last checkpoint would have to wait until the engine has removed the container.
     ///
-    /// - `secrets`: variables that only the launcher gets. Their names must be valid in a shell.
+    /// - `secrets`: variables that only the launcher gets. The names must be valid in a shell.
     pub fn prepare(
         runtime: Runtime,
         spool: &Path,
@@ -78,7 +78,7 @@ impl Running {
         let written = orders.write_all(line.as_bytes());
         written.map_err(|_| io::Error::other("the secrets are too long for a pipe"))?;
         let reader = File::open(folder.join("output"))?;
-        let writer = File::create(folder.join(MESSAGES))?;
+        let writer = File::create(folder.join(ENGINE_OUTPUT_FILE))?;
         let running = Running {
             runtime,
             spool: spool.to_owned(),
@@ -95,13 +95,13 @@ impl Running {
     }
 
     /// Reads what has happened since the last call.
-    pub fn look(&mut self, outbox: &Outbox) {
+    pub fn poll(&mut self, outbox: &Outbox) {
         let notes = Notes::read(&self.spool);
         if notes.is_stopped && !self.notes.is_stopped {
             eprintln!("its container is being stopped from outside");
         }
         match notes.launcher {
-            Some(pid) if self.notes.launcher.is_none() && self.is_hidden(pid) => {
+            Some(pid) if self.notes.launcher.is_none() && self.is_in_other_namespace(pid) => {
                 let text = "the worker cannot see the processes of its containers, so a program that a shell starts gets no time to save; run the worker and the engine in the same PID namespace";
                 outbox.warn("container", text);
             }
@@ -111,14 +111,14 @@ impl Running {
             }
             _ => {}
         }
-        // If the program has deleted the notes, the earlier ones still hold.
+        // If the program has deleted the notes, the earlier notes still hold.
         if notes.launcher.is_some() {
             self.notes = notes;
         }
     }
 
     /// Whether the launcher is in another PID namespace.
-    fn is_hidden(&self, launcher: u32) -> bool {
+    fn is_in_other_namespace(&self, launcher: u32) -> bool {
         self.orders.is_some() && !is_launcher(launcher, &self.spool)
     }
 
@@ -126,14 +126,17 @@ impl Running {
         self.notes.status.is_some() || self.is_given_up
     }
 
-    /// Its process id in the engine's PID namespace.
+    /// The program's process id in the engine's PID namespace.
     pub fn program(&self) -> Option<u32> {
         self.notes.program
     }
 
-    /// The path at which this process sees the container's files while that runs, and when it was started.
+    /// The path at which this process sees the files of the running container, and the container's start time.
     pub fn root(&self) -> Option<(PathBuf, SystemTime)> {
-        let launcher = self.notes.launcher.filter(|pid| !self.is_hidden(*pid))?;
+        let launcher = self
+            .notes
+            .launcher
+            .filter(|pid| !self.is_in_other_namespace(*pid))?;
         let started = SystemTime::now() - self.began.elapsed();
         Some((format!("/proc/{launcher}/root").into(), started))
     }
@@ -146,9 +149,9 @@ impl Running {
         self.notes.is_signalled
     }
 
-    /// The exit status of the program, and whether the kernel has killed one of its processes for lack of memory, if that is known.
+    /// The exit status of the program, and whether the kernel has killed a process of the program for lack of memory, if known.
     pub fn status(&self) -> (ExitStatus, Option<bool>) {
-        // At the memory limit, the kernel may kill only the training, and its shell may still exit with 0. That would make a half-written
+        // At the memory limit, the kernel may kill only the training, and the shell may still exit with 0. That would make a half-written
         // checkpoint count as complete.
         let status = self.notes.status;
         let status = status.filter(|_| self.exceeded_limit().is_none());
@@ -163,7 +166,7 @@ impl Running {
         self.memory_bytes_max.filter(|_| has_oom_kill)
     }
 
-    /// Signals the program. After SIGKILL it counts as ended, and [`Running::kill`] does the rest.
+    /// Signals the program. After SIGKILL the program counts as ended, and [`Running::kill`] does the rest.
     pub fn signal(&mut self, signal: Signal) {
         let can_be_asked = signal != Signal::SIGKILL && self.notes.program.is_some();
         let orders = self.orders.as_mut().filter(|_| can_be_asked);
@@ -178,23 +181,23 @@ impl Running {
     /// Kills the program's processes, and closes the pipes, which ends the launcher. The engine is only needed if the container is paused.
     pub fn kill(&mut self) {
         wait_for(|| {
-            let left = self.processes();
-            for pid in &left {
+            let remaining = self.processes();
+            for pid in &remaining {
                 tree::send(*pid, Signal::SIGKILL);
             }
-            left.is_empty()
+            remaining.is_empty()
         });
         self.orders = None;
         self.output = None;
         let launcher = self.notes.launcher;
         self.remove_unless(|| launcher.is_none_or(|pid| !is_launcher(pid, &self.spool)));
         // If all processes of the container get SIGTERM, the program may end before the launcher has noted the signal.
-        let last = Notes::read(&self.spool);
-        self.notes.is_stopped |= last.is_stopped;
-        self.notes.is_signalled |= last.is_signalled;
+        let final_notes = Notes::read(&self.spool);
+        self.notes.is_stopped |= final_notes.is_stopped;
+        self.notes.is_signalled |= final_notes.is_signalled;
     }
 
-    /// Waits for the engine to remove the container, and logs its messages. `is_gone`: whether the engine's command has ended.
+    /// Waits for the engine to remove the container, and logs the engine's messages. `is_gone`: whether the engine's command has ended.
     pub fn finish(&self, is_gone: impl Fn() -> bool) {
         self.remove_unless(is_gone);
         for line in self.messages().lines() {
@@ -213,7 +216,8 @@ impl Running {
 
     /// What the engine's command has printed.
     fn messages(&self) -> String {
-        let bytes = fs::read(launcher_folder(&self.spool).join(MESSAGES)).unwrap_or_default();
+        let bytes =
+            fs::read(launcher_folder(&self.spool).join(ENGINE_OUTPUT_FILE)).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
@@ -243,7 +247,7 @@ impl Running {
             eprintln!("its container was killed, or {runtime} has ended");
         }
         if let AttemptEnd::Failed { detail, .. } = &mut end
-            && let Some(line) = output.iter().find(|it| it.starts_with(UNREADABLE_HOME))
+            && let Some(line) = output.iter().find(|line| line.starts_with(UNREADABLE_HOME))
             && !detail.contains(line.as_str())
         {
             *detail += &format!("\n({line})");
@@ -311,9 +315,11 @@ mod tests {
     fn the_launcher_passes_on_secrets_signals_and_the_status() {
         let (line, status) = run(r#"printf '%s\n' "$KEY" | paste -s -d N; exit 143"#, |_| {});
         assert_eq!((&*line, status.code()), ("a'N$(b) \\\"\n", Some(143)));
-        let (_, status) = run("echo; exec sleep 900", |it| it.signal(Signal::SIGTERM));
+        let (_, status) = run("echo; exec sleep 900", |container| {
+            container.signal(Signal::SIGTERM);
+        });
         assert_eq!(status.signal(), Some(libc::SIGTERM));
-        let (_, status) = run("echo; exec sleep 900", |it| it.orders = None);
+        let (_, status) = run("echo; exec sleep 900", |container| container.orders = None);
         assert_eq!(status.signal(), Some(libc::SIGKILL));
     }
 }

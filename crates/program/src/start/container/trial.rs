@@ -1,4 +1,4 @@
-//! The container of a trial.
+//! Prepares the container of a trial: gets the image, chooses the mounts and variables, and builds the command.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,6 +26,7 @@ use crate::affinity::Cores;
 use crate::error::io_failed;
 use crate::poll::READ_INTERVAL;
 
+/// A Docker or Podman container that is ready to start, with the reader of the program's output and the writer for the engine's output.
 /// See [`Running::prepare`].
 pub type Launcher = (Running, (PipeReader, PipeWriter));
 
@@ -82,7 +83,7 @@ impl Launch<'_> {
         Ok(image)
     }
 
-    /// The command that runs `program` in a container, and for Docker and Podman its launcher.
+    /// The command that runs `program` in a container, and for Docker and Podman the container's launcher.
     pub fn in_container(
         &self,
         image: &Image,
@@ -95,8 +96,8 @@ impl Launch<'_> {
         let owner = fs::create_dir(&folder.home).and_then(|()| fs::metadata(&folder.home));
         let owner = owner.map_err(io_failed("make a home folder"))?;
         let mounts = self.mounts(engine);
-        let all = &self.variables.0;
-        let text = warn_of_unmounted(self.program, program, all, &mounts, Path::exists);
+        let variables = &self.variables.0;
+        let text = warn_of_unmounted(self.program, program, variables, &mounts, Path::exists);
         // The operator's options may mount anything.
         let text = text.map(|text| {
             if engine.options.is_empty() {
@@ -108,14 +109,14 @@ impl Launch<'_> {
         if let Some(text) = text.filter(|_| self.trial.is_reporter()) {
             self.trial.outbox.warn("mounts", &text);
         }
-        self.warn_of_hidden(image, owner.uid())?;
+        self.warn_of_hidden_image_files(image, owner.uid())?;
         let is_detached = engine.runtime.is_detached();
         let is_hidden = |(name, value): &(&String, &String)| {
             let is_secret = self.program.secrets.contains(name) || has_secret(value, &self.secrets);
-            // The worker finds and kills a program's processes by `METRICS`, so `docker run` and the launcher must not have it.
+            // The worker finds and kills a program's processes by `METRICS`, so `docker run` and the launcher must not have that variable.
             is_detached && is_shell_name(name) && (is_secret || *name == METRICS)
         };
-        let (hidden, shown): (Vec<_>, Vec<_>) = all.iter().partition(is_hidden);
+        let (hidden, shown): (Vec<_>, Vec<_>) = variables.iter().partition(is_hidden);
         let shown = shown.into_iter();
         let shown = shown.map(|(name, value)| (name.clone(), value.clone()));
         let memory = self.trial.spec.resources.memory;
@@ -141,13 +142,13 @@ impl Launch<'_> {
         Ok((container.command(program, Some(spool)), launcher))
     }
 
-    /// A path in `env` may be meant for the image. If this machine has it too, the program gets the machine's files instead.
-    fn warn_of_hidden(&self, image: &Image, user: u32) -> Result<(), AttemptEnd> {
+    /// A path in `env` may be meant for the image. If this machine has the same path, the program gets the machine's files instead.
+    fn warn_of_hidden_image_files(&self, image: &Image, user: u32) -> Result<(), AttemptEnd> {
         let engine = self.engine()?;
         let spool = &self.trial.begin.spool;
         let owner = Owner::of(spool.parent().unwrap_or(spool));
         let options = if engine.runtime.is_detached() {
-            // With the name and the label of the trial's container, this one is also removed after a kill.
+            // With the name and the label of the trial's container, the check's container is also removed after a kill.
             vec![
                 format!("--name={}", owner.name(spool)),
                 format!("--label={}", owner.label()),
@@ -170,7 +171,7 @@ impl Launch<'_> {
                 );
                 self.trial.outbox.warn("hidden", &text);
             }
-            // The attempt must end, and the check's container may still have its name.
+            // The attempt must end, and the check's container may still hold the name of the trial's container.
             Err(error) if self.trial.inbox.wait_end(Duration::ZERO).is_some() => {
                 return Err(self.failed_step("image", &error));
             }
@@ -185,22 +186,29 @@ impl Launch<'_> {
         named_paths(names.filter_map(|name| self.variables.0.get(name)))
     }
 
-    /// The paths to mount, each with whether it is writable.
+    /// The paths to mount, each with a flag that is true for a writable mount.
     fn mounts(&self, engine: &Engine) -> Vec<(PathBuf, bool)> {
         let local = self.local;
         let variables = &self.variables.0;
         let named = self.named_paths();
         // Such as the file in `NCCL_TOPO_FILE`.
-        let of_network = variables.iter().filter(|(name, _)| is_of_network(name));
-        let of_network = named_paths(of_network.map(|(_, value)| value));
-        let mut mounts: BTreeMap<PathBuf, bool> =
-            of_network.into_iter().map(|path| (path, false)).collect();
+        let network_variables = variables.iter().filter(|(name, _)| is_of_network(name));
+        let network_paths = named_paths(network_variables.map(|(_, value)| value));
+        let mut mounts: BTreeMap<PathBuf, bool> = network_paths
+            .into_iter()
+            .map(|path| (path, false))
+            .collect();
         mounts.extend(named.into_iter().map(|path| (path, true)));
         mounts.retain(|path, _| engine.source_of(path).is_some());
         mounts.insert(self.trial.begin.spool.clone(), true);
         mounts.insert(python_dir(&local.worker_dir), false);
-        let of_trial = self.folder.work.parent().map(folders_of_members);
-        mounts.extend(of_trial.into_iter().flatten().map(|path| (path, true)));
+        let member_folders = self.folder.work.parent().map(folders_of_members);
+        mounts.extend(
+            member_folders
+                .into_iter()
+                .flatten()
+                .map(|path| (path, true)),
+        );
         // The files in `BONFIRE_DATA` are links.
         let cache = local.data.first().and_then(|file| file.path.parent());
         mounts.extend(cache.map(|cache| (cache.to_owned(), false)));
@@ -209,13 +217,13 @@ impl Launch<'_> {
     }
 }
 
-/// This folder of a trial, and those of its other members on this worker: `trial-NAME-0`, `trial-NAME-1` and so on. Without containers,
-/// one process can open a path that another has written down, such as that of the latest checkpoint.
+/// The folder `own`, and the folders of the trial's other members on this worker: `trial-NAME-0`, `trial-NAME-1` and so on. Without
+/// containers, a process can open a path that another process has recorded, such as the path of the latest checkpoint.
 fn folders_of_members(own: &Path) -> Vec<PathBuf> {
     let name = own.file_name().unwrap_or_default().to_string_lossy();
     let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
-    let all = (0_u16..u16::MAX).map(|number| own.with_file_name(format!("{stem}{number}")));
-    let existing = all.take_while(|path| path.is_dir());
+    let candidates = (0_u16..u16::MAX).map(|number| own.with_file_name(format!("{stem}{number}")));
+    let existing = candidates.take_while(|path| path.is_dir());
     existing.chain([own.to_owned()]).collect()
 }
 

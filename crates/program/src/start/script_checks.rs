@@ -1,4 +1,4 @@
-//! Finds lines in a program's files that work under `torchrun`, but give wrong results with the folders or variables of its trial.
+//! Finds lines in a program's files that work under `torchrun`, but give wrong results with the folders or variables of a trial.
 
 use std::fs;
 use std::path::Path;
@@ -9,10 +9,10 @@ use bonfire_runtime::executor::trial::Trial;
 /// Limits of the search: the number of entries in the working directory, and the size of a file that is read.
 const ENTRIES_MAX: usize = 5_000;
 const SOURCE_BYTES_MAX: u64 = 256 << 10;
-const SOURCES: [&str; 6] = ["py", "sh", "yaml", "yml", "json", "toml"];
+const SOURCE_EXTENSIONS: [&str; 6] = ["py", "sh", "yaml", "yml", "json", "toml"];
 
-/// With these, one process writes a file and all read it.
-const SIGNS: [&str; 6] = [
+/// Options and calls with which one process writes a file that all processes read.
+const SHARED_FILE_SIGNS: [&str; 6] = [
     "load_best_model_at_end",
     "ckpt_path=\"best\"",
     "ckpt_path='best'",
@@ -20,14 +20,14 @@ const SIGNS: [&str; 6] = [
     "main_process_first(",
     "zero_first(",
 ];
-/// So it is if a script loads something within a few lines after all have waited.
-const WAITS: [&str; 2] = ["barrier(", "wait_for_everyone("];
-const LOADS: [&str; 4] = ["load(", "load_state(", "load_file(", "from_pretrained("];
+/// A load within a few lines after a barrier also suggests that processes share a file.
+const BARRIER_CALLS: [&str; 2] = ["barrier(", "wait_for_everyone("];
+const LOAD_CALLS: [&str; 4] = ["load(", "load_state(", "load_file(", "from_pretrained("];
 /// The modes with which `open` writes.
-const WRITES: [&str; 6] = ["'w'", "\"w\"", "'wb'", "\"wb\"", "'a'", "\"a\""];
-const LINES_AFTER_WAIT: usize = 5;
+const WRITE_MODES: [&str; 6] = ["'w'", "\"w\"", "'wb'", "\"wb\"", "'a'", "\"a\""];
+const LINES_AFTER_BARRIER: usize = 5;
 
-/// Must be called on the first of several members. `is_split`: whether they are on several machines.
+/// Must be called on the first of several members. `is_split`: whether the members are on several machines.
 pub fn warn(trial: &Trial<'_>, program: &Program, work: &Path, is_split: bool) {
     let command = ("the command".to_owned(), program.command.join(" "));
     let sources: Vec<(String, String)> = [command].into_iter().chain(sources(work)).collect();
@@ -66,14 +66,14 @@ fn sources(work: &Path) -> impl Iterator<Item = (String, String)> {
     let entries = walk.sort_by_file_name(Ord::cmp).build().flatten();
     entries.take(ENTRIES_MAX).filter_map(move |entry| {
         let path = entry.path();
-        let is_source = SOURCES.contains(&path.extension()?.to_str()?);
+        let is_source = SOURCE_EXTENSIONS.contains(&path.extension()?.to_str()?);
         let is_read = is_source && entry.metadata().ok()?.len() <= SOURCE_BYTES_MAX;
         let text = is_read.then(|| fs::read_to_string(path))?.ok()?;
         Some((path.strip_prefix(work).ok()?.display().to_string(), text))
     })
 }
 
-fn code(text: &str) -> Vec<&str> {
+fn code_lines(text: &str) -> Vec<&str> {
     let lines = text.lines().map(str::trim);
     lines
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
@@ -82,28 +82,31 @@ fn code(text: &str) -> Vec<&str> {
 
 /// The sign that processes read each other's files.
 fn reads_files_of_others(text: &str) -> Option<&'static str> {
-    let lines = code(text);
-    let is_on = |line: &str, sign: &str| {
+    let lines = code_lines(text);
+    let is_enabled = |line: &str, sign: &str| {
         line.split_once(sign).is_some_and(|(_, value)| {
             let value = value.trim_start_matches(['"', '=', ':', ' ']);
             !value.to_ascii_lowercase().starts_with("false")
         })
     };
-    let mut signs = SIGNS.into_iter();
-    let sign = signs.find(|sign| lines.iter().any(|line| is_on(line, sign)));
-    let has = |line: &str, words: &[&str]| words.iter().any(|word| line.contains(word));
-    let loads = |line: &&str| has(line, &LOADS) || (line.contains("open(") && !has(line, &WRITES));
-    let loads_after_wait = lines.iter().enumerate().any(|(at, line)| {
-        let mut after = lines[at..].iter().take(1 + LINES_AFTER_WAIT);
-        has(line, &WAITS) && after.any(loads)
+    let mut signs = SHARED_FILE_SIGNS.into_iter();
+    let sign = signs.find(|sign| lines.iter().any(|line| is_enabled(line, sign)));
+    let contains_any = |line: &str, words: &[&str]| words.iter().any(|word| line.contains(word));
+    let loads = |line: &&str| {
+        contains_any(line, &LOAD_CALLS)
+            || (line.contains("open(") && !contains_any(line, &WRITE_MODES))
+    };
+    let loads_after_barrier = lines.iter().enumerate().any(|(at, line)| {
+        let mut after = lines[at..].iter().take(1 + LINES_AFTER_BARRIER);
+        contains_any(line, &BARRIER_CALLS) && after.any(loads)
     });
     let sign = sign.map(|sign| sign.trim_matches(['.', '(']));
-    sign.or(loads_after_wait.then_some("a load after a barrier"))
+    sign.or(loads_after_barrier.then_some("a load after a barrier"))
 }
 
 /// `accelerate launch` learns of the other workers through a module in `PYTHONPATH`.
 fn hides_workers(text: &str) -> bool {
-    let lines = code(text);
+    let lines = code_lines(text);
     let replaces =
         |line: &&str| line.contains("PYTHONPATH=") && line.matches("PYTHONPATH").count() == 1;
     lines.iter().any(|line| line.contains("accelerate launch")) && lines.iter().any(replaces)
