@@ -1,4 +1,4 @@
-//! Serves the clients of a running program: that of an interactive job, `trial exec` and `trial forward`.
+//! Serves the clients of a running program: the client of an interactive job, `trial exec` and `trial forward`.
 
 use std::io;
 use std::net::{Shutdown, TcpStream};
@@ -23,30 +23,36 @@ use crate::console::{Client, Console};
 use crate::poll::READ_INTERVAL;
 use crate::shells::is_shell;
 
-/// The most streams of one trial at a time.
+/// Maximum number of simultaneous connections to a trial.
 const CLIENTS_MAX: usize = 256;
 /// The time between SIGHUP and SIGKILL.
 const HANGUP_GRACE: Duration = Duration::from_secs(5);
 const NOT_REPEATED: &str = "it was interrupted, and an interactive job is never repeated";
 
+/// A client that has just connected, and what the client asks for in its first frame.
 type Request = (Arc<Client>, Open);
 
-/// Threads read the first frame of each client. Only the thread of the attempt acts on it, so nothing starts after the attempt's end.
+/// Accepts and serves the clients that attach to a running program.
+///
+/// Helper threads read the first frame of each client. Only the attempt's thread acts on a request, so nothing starts after the end.
 pub(super) struct Clients {
-    requests: (Sender<Request>, Receiver<Request>),
+    request_sender: Sender<Request>,
+    request_receiver: Receiver<Request>,
     served: Vec<std::sync::Weak<Client>>,
-    /// For an interactive job, with the time at which its client was last seen.
+    /// The console of an interactive job, and the time at which the job's client was last seen.
     job: Option<(Arc<Console>, Instant)>,
-    hung_up: Option<Instant>,
+    hung_up_at: Option<Instant>,
 }
 
 impl Clients {
     pub fn new() -> Clients {
+        let (request_sender, request_receiver) = channel();
         Clients {
-            requests: channel(),
+            request_sender,
+            request_receiver,
             served: Vec::new(),
             job: None,
-            hung_up: None,
+            hung_up_at: None,
         }
     }
 
@@ -54,22 +60,22 @@ impl Clients {
         self.job.iter().any(|(console, _)| console.has_terminal())
     }
 
-    fn next(&self, trial: &Trial<'_>) -> Option<Request> {
+    fn next_request(&self, trial: &Trial<'_>) -> Option<Request> {
         for socket in trial.inbox.take_clients() {
-            let requests = self.requests.0.clone();
+            let requests = self.request_sender.clone();
             // After an error, the client sees its stream end.
             let _ = Builder::new().spawn(move || {
                 Client::connect(&socket).map(|request| requests.send(request).is_ok())
             });
         }
-        self.requests.1.try_recv().ok()
+        self.request_receiver.try_recv().ok()
     }
 
-    /// Starts an interactive job when its client has come, and returns the id of the process.
+    /// Waits for the client of an interactive job, starts the job, and returns the process id.
     pub fn start_job(&mut self, trial: &Trial<'_>, command: Command) -> io::Result<u32> {
         let since = Instant::now();
         while trial.requested_end().is_none() && since.elapsed() < CLIENT_AWAY_MAX {
-            match self.next(trial) {
+            match self.next_request(trial) {
                 Some((client, Open::Job(terminal))) => {
                     let (console, child) = Console::start(command, terminal.as_ref(), client)?;
                     self.job = Some((console, Instant::now()));
@@ -85,17 +91,19 @@ impl Clients {
 
     /// Must be called regularly while the program runs.
     pub fn serve(&mut self, target: &AttachTarget<'_>) {
-        while let Some((client, open)) = self.next(target.trial) {
+        while let Some((client, open)) = self.next_request(target.trial) {
             self.served.retain(|other| other.strong_count() > 0);
             self.served.push(Arc::downgrade(&client));
-            let own = Arc::clone(&client);
+            let requester = Arc::clone(&client);
             let served = match (open, &self.job) {
                 _ if self.served.len() > CLIENTS_MAX => Err(io::Error::other(format!(
                     "it has {CLIENTS_MAX} connections, the maximum"
                 ))),
-                (Open::Exec(words, terminal), _) => target.exec(&words, terminal.as_ref(), own),
-                (Open::Port(port), _) => target.forward(port, own),
-                (_, Some((console, _))) if console.has_terminal() => console.serve(own),
+                (Open::Exec(words, terminal), _) => {
+                    target.exec(&words, terminal.as_ref(), requester)
+                }
+                (Open::Port(port), _) => target.forward(port, requester),
+                (_, Some((console, _))) if console.has_terminal() => console.serve(requester),
                 _ => Err(io::Error::other("it has no terminal")),
             };
             if let Err(error) = served {
@@ -103,8 +111,8 @@ impl Clients {
             }
         }
         let Clients {
-            job: Some((console, seen)),
-            hung_up,
+            job: Some((console, last_seen)),
+            hung_up_at,
             ..
         } = self
         else {
@@ -113,17 +121,19 @@ impl Clients {
         target.trial.report_progress();
         let has_client = console.has_client();
         if has_client {
-            *seen = Instant::now();
+            *last_seen = Instant::now();
         }
         let processes = target.processes;
         let is_over = match target.trial.requested_end() {
-            // Commands get SIGTERM and their time to save. Interactive shells ignore SIGTERM, so they are left over.
+            // Commands get SIGTERM and time to save. Interactive shells ignore SIGTERM and are left over.
             Some(_) => console.has_terminal() && processes().into_iter().all(is_shell),
-            // Only a terminal can be taken up again: a pipe would lack bytes.
-            None => (!has_client && !console.has_terminal()) || seen.elapsed() > CLIENT_AWAY_MAX,
+            // A client can reconnect only to a terminal: a pipe would have lost bytes.
+            None => {
+                (!has_client && !console.has_terminal()) || last_seen.elapsed() > CLIENT_AWAY_MAX
+            }
         };
         if is_over {
-            hang_up(hung_up, &processes());
+            hang_up(hung_up_at, &processes());
         }
     }
 
@@ -143,7 +153,7 @@ impl Clients {
         });
         match end {
             AttemptEnd::Yielded => failed(Failure::Command, NOT_REPEATED),
-            _ if self.hung_up.is_some() && trial.requested_end().is_none() => {
+            _ if self.hung_up_at.is_some() && trial.requested_end().is_none() => {
                 failed(Failure::Command, "its client has gone")
             }
             end => end,
@@ -151,7 +161,8 @@ impl Clients {
     }
 }
 
-/// The running program as its clients need it: commands get the program's surroundings, and ports must belong to its processes.
+/// The running program that clients attach to. A client's command gets the program's environment, and a forwarded port must belong to
+/// a process of the program.
 pub struct AttachTarget<'a> {
     pub trial: &'a Trial<'a>,
     pub is_in_container: bool,
@@ -174,7 +185,7 @@ impl AttachTarget<'_> {
             return Err(io::Error::other("trial exec cannot enter a container"));
         }
         let mut command = self.variables.command(program);
-        // What this command reports or saves is not the trial's.
+        // What this command reports or saves does not belong to the trial.
         command
             .args(arguments)
             .current_dir(self.work_folder)
@@ -187,12 +198,12 @@ impl AttachTarget<'_> {
         let (console, mut child) = Console::start(command, terminal, client)
             .map_err(|error| io::Error::other(format!("cannot start {program:?}: {error}")))?;
         let wait = move || {
-            let mut hung_up = None;
+            let mut hung_up_at = None;
             // At the end of the attempt, another thread takes the status.
             while let Ok(None) = child.try_wait() {
                 if !console.has_client() {
                     hang_up(
-                        &mut hung_up,
+                        &mut hung_up_at,
                         &[tree::descendants(child.id()), vec![child.id()]].concat(),
                     );
                 }
@@ -216,13 +227,13 @@ impl AttachTarget<'_> {
         let mut listeners = sockets::all()
             .into_iter()
             .filter(|socket| socket.local.port() == port && socket.remote.port() == 0);
-        let own = listeners
+        let listener = listeners
             .find(|socket| open.contains(&PathBuf::from(format!("socket:[{}]", socket.inode))));
-        let own = own.ok_or_else(|| {
+        let listener = listener.ok_or_else(|| {
             io::Error::other(format!("none of its processes listens on port {port}"))
         })?;
-        // Linux takes an address such as 0.0.0.0 for the loopback address.
-        let server = TcpStream::connect_timeout(&own.local, HANGUP_GRACE)?;
+        // Linux treats an address such as 0.0.0.0 as the loopback address.
+        let server = TcpStream::connect_timeout(&listener.local, HANGUP_GRACE)?;
         server.set_nodelay(true)?;
         client.send(&FromTrial::Ready);
         let input = client.stream.try_clone()?;

@@ -1,4 +1,4 @@
-//! The input and output of a command that a client uses: a pseudo-terminal, or three pipes. Nothing of either goes to the log.
+//! The input and output of a command that a client uses: a pseudo-terminal, or three pipes. Neither input nor output goes to the log.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -24,17 +24,19 @@ use crate::poll::READ_INTERVAL;
 
 const CTRL_D: u8 = 4;
 
+/// The connection to an attached client, through a Unix socket of the agent.
 pub(super) struct Client {
     pub stream: UnixStream,
-    sending: Mutex<()>,
+    send_lock: Mutex<()>,
 }
 
+/// Relays the input and output of a command between its pseudo-terminal or pipes and the current client.
 pub(super) struct Console {
     /// `None` after the end of a pipe's input.
     input: Mutex<Option<File>>,
     terminal: Option<File>,
     client: Mutex<Arc<Client>>,
-    /// The number of outputs that have not reached their end.
+    /// The number of outputs that are still open.
     open_outputs: AtomicUsize,
 }
 
@@ -51,15 +53,15 @@ impl Client {
             .ok()?;
         let client = Arc::new(Client {
             stream,
-            sending: Mutex::default(),
+            send_lock: Mutex::default(),
         });
         client.read().map(|open| (client, open))
     }
 
-    /// What is sent to a client that has gone is dropped.
+    /// Drops the message if the client has disconnected.
     pub fn send(&self, message: &FromTrial) {
         let mut frame = Vec::new();
-        let _turn = lock(&self.sending);
+        let _guard = lock(&self.send_lock);
         let _ = encode(message, &mut frame).map(|()| (&self.stream).write_all(&frame));
     }
 
@@ -77,7 +79,7 @@ impl Client {
 }
 
 impl Console {
-    /// Starts a command in a session of its own.
+    /// Starts a command in a new session.
     #[allow(unsafe_code)]
     pub fn start(
         mut command: Command,
@@ -114,7 +116,7 @@ impl Console {
             command.pre_exec(|| {
                 libc::setsid();
                 libc::ioctl(0, libc::TIOCSCTTY, 0);
-                // A worker that was started in the background ignores these, and Ctrl-C would do nothing.
+                // A worker that was started in the background ignores these signals, and Ctrl-C would do nothing.
                 for signal in [libc::SIGINT, libc::SIGQUIT, libc::SIGHUP] {
                     libc::signal(signal, libc::SIG_DFL);
                 }
@@ -148,7 +150,7 @@ impl Console {
         Ok((console, child))
     }
 
-    /// Gives the command to this client, in place of an earlier one.
+    /// Connects this client to the command, and disconnects the previous client.
     pub fn serve(self: &Arc<Console>, client: Arc<Client>) -> io::Result<()> {
         client.send(&FromTrial::Ready);
         let console = Arc::clone(self);

@@ -1,5 +1,5 @@
-//! The end of a program. Every end passes [`wait`], whatever its cause: the program ends or is ended, and then all that it has written
-//! is handed to the agent. No time limit applies to that second part, or to the uploads (`agent/supervisor/uploads.rs`).
+//! The end of a program. Every kind of end goes through [`wait`]. First the program exits or is terminated. Then all that the program has
+//! written is handed to the agent. No time limit applies to that handover, or to the uploads (`agent/supervisor/uploads.rs`).
 
 mod failure;
 mod stop;
@@ -29,7 +29,7 @@ use crate::start::running::RunningProgram;
 use crate::start::warn_of_lost_files;
 use crate::team::{CHECK_INTERVAL, Team};
 
-/// How long after the order to end a further worker may take to begin its checkpoint. Further workers do not see the values.
+/// How long after the order to end a worker other than the first may take to begin a checkpoint. Only the first worker sees the values.
 const MEMBER_SAVE_BEGIN: Duration = Duration::from_secs(10);
 /// Time between two checks whether the children of an ended shell are gone.
 const CHILDREN_INTERVAL: Duration = Duration::from_millis(5);
@@ -39,22 +39,23 @@ pub fn wait(running: RunningProgram<'_>) -> AttemptEnd {
     let trial = running.trial;
     let folder = &running.folder;
     let copies = trial.begin.spool.join("copies");
-    let mut writing = Writing::new(vec![folder.private.clone(), folder.saves.clone(), copies]);
-    writing.follows_open_files = folder.is_in_place();
+    let mut write_detector =
+        Writing::new(vec![folder.private.clone(), folder.saves.clone(), copies]);
+    write_detector.follows_open_files = folder.is_in_place();
     let supervisor = ProgramSupervisor {
         trial,
         running,
-        writing,
+        write_detector,
         misses_worker: false,
     };
     supervisor.wait()
 }
 
-/// Takes a running program to its end.
+/// Monitors a running program, stops the program when the attempt must end, and stores the last values and checkpoints.
 struct ProgramSupervisor<'a> {
     trial: &'a Trial<'a>,
     running: RunningProgram<'a>,
-    writing: Writing,
+    write_detector: Writing,
     /// Whether another worker of the attempt is gone. Known once the last checkpoints are written.
     misses_worker: bool,
 }
@@ -120,7 +121,7 @@ impl ProgramSupervisor<'_> {
         self.running.reports.fail_if_diverged(end)
     }
 
-    /// Returns when the program has ended, with the order to stop if it had one.
+    /// Returns when the program has ended, with the state of the shutdown if the program was told to stop.
     fn follow(&mut self) -> Option<Stop> {
         let mut stop: Option<Stop> = None;
         let mut shells: Option<Shells> = None;
@@ -129,12 +130,12 @@ impl ProgramSupervisor<'_> {
             self.running.serve_clients();
             self.running.read_metrics(false);
             self.running.save_watched(None);
-            // It may finish what it is writing, but all further training would be lost.
+            // The program may finish the current write, but all further training would be lost.
             let requested = self
                 .trial
                 .requested_end()
                 .or_else(|| failure::check_folder(&mut self.running).map(|_| true));
-            // Many programs evaluate first and then save. At a rung, the signal would end them before they have saved.
+            // Many programs evaluate first and then save. At a rung, the signal would end such a program before the save.
             if requested.is_some() || self.running.reports.is_at_rung() {
                 let _ = File::create(&self.running.folder.stop);
             }
@@ -164,8 +165,8 @@ impl ProgramSupervisor<'_> {
                         self.running.child.signal(Signal::SIGKILL);
                     }
                 }
-                if let Some(is_well) = shells.as_ref().and_then(Shells::have_ended_well) {
-                    stop.have_commands_ended_well = is_well;
+                if let Some(is_clean) = shells.as_ref().and_then(Shells::have_ended_well) {
+                    stop.have_commands_ended_well = is_clean;
                     shells = None;
                 }
                 self.trial.report_progress();
@@ -196,8 +197,9 @@ impl ProgramSupervisor<'_> {
             return stop;
         }
         let mut awaited = self.running.saver.begin_last_save();
-        // The first process may have reached `stop_at`, and need the others for its checkpoint.
-        // With `checkpoint.files` it sees their parts, and they follow it. Waiting longer would only let them save later epochs alone.
+        // The first process may have reached `stop_at`, and need the other processes for the checkpoint.
+        // With `checkpoint.files`, the first worker sees all parts, and the other workers follow its lead. A longer wait would only let
+        // the other workers save later epochs alone.
         let follows =
             self.running.team.is_some() && !self.running.program.checkpoint_files.is_empty();
         if !self.trial.is_reporter() && !follows && self.trial.spec.objective.stop_at.is_some() {
@@ -218,10 +220,10 @@ impl ProgramSupervisor<'_> {
             last_write,
         } = self.running.saver.checkpoint_activity();
         let is_pending = is_pending || (is_in_background && self.running.is_past_rung());
-        let needs_look = stop.save && (is_pending || stop.depends_on_writing());
+        let needs_scan = stop.save && (is_pending || stop.depends_on_writing());
         Facts {
-            last_write: needs_look
-                .then(|| self.writing.last_write().max(last_write))
+            last_write: needs_scan
+                .then(|| self.write_detector.last_write().max(last_write))
                 .flatten(),
             now: Instant::now(),
             epoch: self.running.reports.current_position().epoch,
@@ -275,7 +277,7 @@ impl ProgramSupervisor<'_> {
             _ if stop.is_some_and(|stop| stop.have_commands_ended_well) => Exit::Clean,
             _ => Exit::AfterSignal,
         };
-        // For example, the agent has killed it at `limits.no_progress`.
+        // For example, the agent has killed the program at `limits.no_progress`.
         if code != Some(0) && !self.running.is_past_rung() {
             self.running.reports.interrupt_evaluation();
         }
@@ -287,7 +289,7 @@ impl ProgramSupervisor<'_> {
         if let Some(team) = &self.running.team {
             team.end_program(code == Some(0), stop.is_some());
         }
-        // The others may run for hours, or until this worker is lost.
+        // The programs of the other workers may run for hours, or until this worker is lost.
         while self
             .running
             .team

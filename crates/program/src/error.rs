@@ -14,7 +14,7 @@ pub fn io_failed(what: &'static str) -> impl Fn(io::Error) -> AttemptEnd {
     }
 }
 
-/// The innermost cause of an error. The errors of the `tar` crate do not show it.
+/// The innermost cause of an error. The errors of the `tar` crate do not show that cause.
 pub fn root_cause(error: &dyn Error) -> String {
     match error.source() {
         Some(source) => root_cause(source),

@@ -1,6 +1,6 @@
-//! Trials that are users' programs. They run as child processes and communicate through files in the attempt's folder.
+//! Trials that are users' programs. The programs run as child processes and communicate through files in the attempt's folder.
 //!
-//! [`ProgramRunner`] is the only entry. `README.md` says which module owns which state.
+//! [`ProgramRunner`] is the only entry point. `README.md` says which module owns which state.
 
 mod affinity;
 mod attach;
@@ -37,7 +37,7 @@ pub struct ProgramRunner {
 }
 
 impl ProgramRunner {
-    /// How long an idle executor should wait for the next attempt before it calls [`ProgramRunner::free_memory`].
+    /// How long an idle executor should wait for the next attempt before calling [`ProgramRunner::free_memory`].
     pub const IDLE_MAX: Duration = IDLE_MAX;
 
     /// Runs the program until the program ends, or until the attempt must end. `sweep`: the spec with the search.
@@ -48,10 +48,10 @@ impl ProgramRunner {
         sweep: &Spec,
         local: &LocalProgram,
     ) -> AttemptEnd {
-        // If the agent ends, the signal would only kill this process. Without the signal, this process notices the closed pipe and kills the
-        // program, too.
+        // If the agent ends, the signal would only kill this process. Without the signal, this process notices the closed pipe and kills
+        // the program, too.
         let _ = set_pdeathsig(None);
-        // Podman's monitor must not become a descendant: if it is killed, nobody removes the container.
+        // Podman's monitor must not become a descendant: if the monitor is killed, nobody removes the container.
         let _ = set_child_subreaper(!local.is_detached());
         Preloader::select(&mut self.preloader, trial, program, local);
         let running = start::start(trial, program, sweep, local, self.preloader.as_mut());
@@ -66,7 +66,7 @@ impl ProgramRunner {
         };
         kill_descendants();
         let _ = set_pdeathsig(Signal::SIGKILL);
-        // Further lines repeat those that are already in the log.
+        // The remaining lines of the reason are already in the log.
         let reason = before_uploads(&end);
         eprintln!("{}", reason.lines().next().unwrap_or_default());
         // The executor of an account is not used again.

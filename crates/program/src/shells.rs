@@ -1,7 +1,8 @@
-//! Signals the commands of a shell in place of the shell, and finds out how they end.
+//! Signals the commands of a shell in place of the shell, and finds out how the commands end.
 //!
 //! SIGTERM kills a shell at once, and the exit code of its command is then lost. But only that code shows that a checkpoint which the
-//! command writes at the signal is whole. So the shell is stopped meanwhile: it starts nothing else, and its commands stay as zombies.
+//! command writes at the signal is complete. So the shell is suspended meanwhile. A suspended shell starts nothing else, and its
+//! commands remain as zombies.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -12,24 +13,24 @@ use bonfire_runtime::machine::process::tree::{CHECK_INTERVAL, children, send};
 use nix::sys::signal::Signal;
 
 const SHELLS: [&str; 4] = ["sh", "bash", "dash", "zsh"];
-/// Programs that pass output on, as in `train | tee log`. If they ended first, the next line of the training would end that, too.
+/// Programs that pass output on, as in `train | tee log`. If a filter ended first, the training would die at its next output.
 const FILTERS: [&str; 7] = ["tee", "cat", "grep", "sed", "awk", "tail", "ts"];
 /// How long a shell may take to stop.
 const STOP_MAX: Duration = Duration::from_secs(1);
 
-/// Stopped shells. They get their SIGTERM when this is dropped.
+/// Shells that are suspended with SIGSTOP while their commands handle SIGTERM. The shells get SIGTERM when this value is dropped.
 #[derive(Default)]
 pub struct Shells {
     stopped: Vec<u32>,
     commands: Vec<u32>,
-    /// Set if the kernel would show 0 as the exit code of a command, because that belongs to another user.
+    /// Set if the kernel would show 0 as the exit code of a command, because the command belongs to another user.
     has_hidden_command: bool,
-    /// Shells on a terminal ignore SIGTERM, and pass it on to nobody.
+    /// Shells on a terminal ignore SIGTERM, and do not forward the signal.
     has_terminal: bool,
 }
 
 impl Shells {
-    /// Sends SIGTERM to the commands of a program. `None` if it is no shell, or handles the signal itself.
+    /// Sends SIGTERM to the commands of a program. `None` if the program is not a shell, or handles the signal itself.
     pub fn terminate(program: u32, has_terminal: bool) -> Option<Shells> {
         let mut shells = Shells::default();
         shells.has_terminal = has_terminal;
@@ -44,7 +45,7 @@ impl Shells {
     fn stop(&mut self, shell: u32) {
         send(shell, Signal::SIGSTOP);
         self.stopped.push(shell);
-        // Until then, it could start another command.
+        // Until the shell has stopped, it could start another command.
         let since = Instant::now();
         while stat(shell).is_some_and(|stat| !matches!(stat.state, 'T' | 'Z'))
             && since.elapsed() < STOP_MAX
@@ -60,18 +61,18 @@ impl Shells {
         }
     }
 
-    /// `None` while a command runs. Then, whether all have exited as a handler of SIGTERM does after its work.
+    /// `None` while a command runs. Afterwards, whether all commands have exited with the code of a successful SIGTERM handler.
     pub fn have_ended_well(&self) -> Option<bool> {
-        let mut is_well = !self.commands.is_empty() && !self.has_hidden_command;
+        let mut is_clean = !self.commands.is_empty() && !self.has_hidden_command;
         for pid in &self.commands {
             match stat(*pid) {
-                // The first thread is a zombie already while others run.
+                // The first thread can be a zombie while other threads still run.
                 Some(stat) if stat.state != 'Z' || stat.threads > 1 => return None,
-                Some(stat) => is_well &= [0, (128 + libc::SIGTERM) << 8].contains(&stat.status),
-                None => is_well = false,
+                Some(stat) => is_clean &= [0, (128 + libc::SIGTERM) << 8].contains(&stat.status),
+                None => is_clean = false,
             }
         }
-        Some(is_well)
+        Some(is_clean)
     }
 }
 
@@ -86,7 +87,7 @@ impl Drop for Shells {
     }
 }
 
-/// Whether a process is a shell that would not tell its commands of SIGTERM.
+/// Whether a process is a shell that would not forward SIGTERM to its commands.
 fn is_plain_shell(pid: u32, has_terminal: bool) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let lacks_sigterm = |key: &str| {
@@ -106,7 +107,7 @@ pub fn is_shell(pid: u32) -> bool {
         "busybox" => command
             .split('\0')
             .next()
-            .is_some_and(|it| it.ends_with("sh")),
+            .is_some_and(|program| program.ends_with("sh")),
         name => SHELLS.contains(&name),
     }
 }

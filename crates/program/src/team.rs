@@ -1,7 +1,8 @@
-//! What the members of a program do together while it runs and when it ends. They have connections of their own for this, so that the
-//! upload of a checkpoint holds up nothing.
+//! Coordinates the members of an attempt while the program runs and when the program ends. The members use separate connections for
+//! this, so that the upload of a checkpoint delays nothing.
 //!
-//! The first member regularly tells the others the states of all, and they answer with their own. With that, it can ask for their files.
+//! The first member regularly broadcasts the states of all members, and each other member answers with its own state. In the same
+//! exchange, the first member can ask for the other members' files.
 
 pub(super) mod link;
 pub(super) mod machines;
@@ -21,55 +22,57 @@ use self::link::{Link, decode, encode};
 /// Maximum time between two exchanges of the states.
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// An order that the leader gives to all members reaches them within this time.
+/// An order that the leader gives to all members arrives everywhere within this time.
 const ORDER_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The state of a member's program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum State {
     Running,
-    /// It must end, but may still finish a checkpoint.
+    /// The program must end, but may still finish a checkpoint.
     Ending,
     Signalled,
     Ended,
-    /// It has ended after a signal, or was killed because it had to end.
+    /// The program has ended after a signal, or was killed after an order to end.
     Interrupted,
     Failed,
 }
 
-/// Answers the questions of the first member.
+/// A callback with which a member answers the questions of the first member.
 pub type Service = Box<dyn FnMut(&[u8]) -> io::Result<Vec<u8>> + Send>;
-/// A question, and where the answers go.
+/// An encoded question of the first member, and the channel that gets the other members' answers.
 type Question = (Vec<u8>, Sender<Vec<Vec<u8>>>);
 
-/// Tells a link when to stop waiting.
+/// Shared flags that decide when the blocking calls of a [`Link`] are cancelled. The rule changes when the program starts.
 #[derive(Clone, Default)]
 pub struct Phase {
     has_started: Arc<AtomicBool>,
     is_over: Arc<AtomicBool>,
 }
 
-/// Dropping it closes the connections.
+/// This member's part in an attempt with several members: shares the state of the local program, and waits for the other members at
+/// the end. Dropping the value closes the connections.
 pub struct Team {
     handle: Handle,
     phase: Phase,
 }
 
-/// For other threads.
+/// Lets any thread read the members' states and send questions to the other members.
 #[derive(Clone)]
 pub struct Handle {
     rank: usize,
-    board: Arc<Mutex<Board>>,
+    status: Arc<Mutex<Board>>,
     questions: Sender<Question>,
 }
 
+/// What this member knows about the programs of all members.
 struct Board {
     /// By rank.
     states: Vec<State>,
-    /// Whether a member has left. The states are not renewed after that.
+    /// Whether a member has left. The states are not updated after that.
     is_broken: bool,
     /// When this member was told to end.
-    told: Option<Instant>,
+    told_to_end_at: Option<Instant>,
 }
 
 impl State {
@@ -90,15 +93,15 @@ impl State {
 }
 
 impl Board {
-    /// Whether the others would know by now if they were told to end, too.
+    /// Whether this member's order to end is so old that the same order would have reached the other members by now.
     fn is_late(&self) -> bool {
-        self.told
-            .is_some_and(|told| told.elapsed() >= ORDER_DELAY_MAX)
+        self.told_to_end_at
+            .is_some_and(|time| time.elapsed() >= ORDER_DELAY_MAX)
     }
 }
 
 impl Phase {
-    /// The function that cancels the calls of a link. While it waits for the others to unpack their files, the attempt makes progress.
+    /// The function that cancels the calls of a link. The function reports progress while the other members unpack their files.
     pub fn canceller(&self, trial: &Trial<'_>) -> Box<dyn Fn() -> bool + Send> {
         let phase = self.clone();
         let inbox = trial.inbox.clone();
@@ -115,7 +118,7 @@ impl Phase {
 }
 
 impl Team {
-    /// Must be called before the program starts. `phase`: that of the link.
+    /// Must be called before the program starts. `phase`: the flags that cancel the calls of `link`.
     ///
     /// # Errors
     /// No thread can be started.
@@ -123,20 +126,20 @@ impl Team {
         trial: &Trial<'_>,
         link: Link,
         phase: Phase,
-        service: Option<Service>,
+        handler: Option<Service>,
     ) -> io::Result<Team> {
         phase.has_started.store(true, Ordering::Relaxed);
         let (questions, received) = channel();
         let handle = Handle {
             rank: link.rank(),
-            board: Arc::new(Mutex::new(Board {
+            status: Arc::new(Mutex::new(Board {
                 states: vec![State::Running; link.size()],
                 is_broken: false,
-                told: None,
+                told_to_end_at: None,
             })),
             questions,
         };
-        let mut talk = Talk {
+        let mut exchange = Talk {
             link,
             handle: handle.clone(),
             inbox: trial.inbox.clone(),
@@ -144,12 +147,12 @@ impl Team {
         };
         let thread = std::thread::Builder::new().name("team".to_owned());
         thread.spawn(move || {
-            // This is how each attempt ends. If it is too early, the member that has left reports why.
-            let _ = match talk.handle.rank {
-                0 => talk.lead(&received),
-                _ => talk.follow(service),
+            // This is how each attempt ends. If the end is too early, the member that has left reports why.
+            let _ = match exchange.handle.rank {
+                0 => exchange.lead(&received),
+                _ => exchange.follow(handler),
             };
-            talk.handle.lock().is_broken = true;
+            exchange.handle.lock().is_broken = true;
         })?;
         Ok(Team { handle, phase })
     }
@@ -158,7 +161,7 @@ impl Team {
         self.handle.clone()
     }
 
-    /// Must be called before the program gets a signal, since the others may fail without it.
+    /// Must be called before the program gets a signal, since the other members may fail once this program is gone.
     pub fn announce_signal(&self) {
         let own = &mut self.handle.lock().states[self.handle.rank];
         if !own.has_ended() {
@@ -166,14 +169,14 @@ impl Team {
         }
     }
 
-    /// Whether this member holds its signal back, because the first one does that for a checkpoint to which all contribute.
+    /// Whether this member delays its signal, because the first member still waits for a checkpoint to which all members contribute.
     pub fn follows_first(&self) -> bool {
-        let board = self.handle.lock();
-        let is_open = match board.states[0] {
-            State::Running => !board.is_late(),
+        let status = self.handle.lock();
+        let is_open = match status.states[0] {
+            State::Running => !status.is_late(),
             state => state == State::Ending,
         };
-        self.handle.rank > 0 && is_open && !board.is_broken
+        self.handle.rank > 0 && is_open && !status.is_broken
     }
 
     /// Must be called when the processes of this member have ended.
@@ -184,18 +187,18 @@ impl Team {
         if is_told {
             self.handle.note_order();
         }
-        let mut board = self.handle.lock();
-        board.states[rank] = board.states[rank].after_end(is_success, is_told);
+        let mut status = self.handle.lock();
+        status.states[rank] = status.states[rank].after_end(is_success, is_told);
     }
 
-    /// Whether this is the first member, and waits for the programs of the others. They may still write their parts of a checkpoint.
+    /// Whether this is the first member, and waits for the other members' programs, which may still write parts of a checkpoint.
     pub fn awaits_programs(&self) -> bool {
         self.handle.rank == 0 && self.is_waiting()
     }
 
-    /// The other members stay until the first one has fetched their files, and until nobody works in their folders any more.
+    /// The other members stay until the first member has fetched their files, and until nobody works in their folders any more.
     ///
-    /// Returns whether another member is ending or gone. That may be why the program of this one has failed.
+    /// Returns whether another member is ending or gone. That may be why the program of this member has failed.
     pub fn leave(self, trial: &Trial<'_>) -> bool {
         let rank = self.handle.rank;
         let progress = trial.outbox.progress_reporter();
@@ -203,14 +206,15 @@ impl Team {
             progress();
             std::thread::sleep(CHECK_INTERVAL);
         }
-        let board = self.handle.lock();
-        let mut others = board.states.iter().enumerate().filter(|(i, _)| *i != rank);
-        board.is_broken || others.any(|(_, state)| !matches!(state, State::Running | State::Failed))
+        let status = self.handle.lock();
+        let mut others = status.states.iter().enumerate().filter(|(i, _)| *i != rank);
+        status.is_broken
+            || others.any(|(_, state)| !matches!(state, State::Running | State::Failed))
     }
 
     fn is_waiting(&self) -> bool {
-        let board = self.handle.lock();
-        !board.is_broken && must_wait(&board.states, self.handle.rank, board.is_late())
+        let status = self.handle.lock();
+        !status.is_broken && must_wait(&status.states, self.handle.rank, status.is_late())
     }
 }
 
@@ -220,18 +224,18 @@ impl Drop for Team {
     }
 }
 
-/// Whether a member whose program has ended waits for the others. `is_late`: it was told to end a while ago.
+/// Whether a member whose program has ended waits for the other members. `is_late`: the member was told to end a while ago.
 fn must_wait(states: &[State], rank: usize, is_late: bool) -> bool {
-    // After a failure, and if only this member was told to end, the leader stops the others when it learns of this end.
+    // After a failure, and if only this member was told to end, the leader stops the other members on learning of this end.
     if states[rank] == State::Failed || (is_late && states.contains(&State::Running)) {
         return false;
     }
-    // The others wait until the first one closes the connections.
+    // The other members wait until the first member closes the connections.
     rank > 0 || !states.iter().all(|state| state.has_ended())
 }
 
 impl Handle {
-    /// On the first member: the answers of all others. `None` if one of them has left.
+    /// On the first member: the answers of all other members. `None` if a member has left.
     pub fn ask(&self, question: Vec<u8>) -> Option<Vec<Vec<u8>>> {
         let (sender, answers) = channel();
         self.questions.send((question, sender)).ok()?;
@@ -240,13 +244,13 @@ impl Handle {
 
     /// Whether another member has failed, or has left while its program ran.
     pub fn misses_member(&self) -> bool {
-        let board = self.lock();
+        let status = self.lock();
         let is_missed = |state: &State| match state {
-            State::Running | State::Ending | State::Signalled => board.is_broken,
+            State::Running | State::Ending | State::Signalled => status.is_broken,
             State::Ended | State::Interrupted => false,
             State::Failed => true,
         };
-        board.states.iter().skip(1).any(is_missed)
+        status.states.iter().skip(1).any(is_missed)
     }
 
     /// Whether the program of this member has ended by itself, without an error.
@@ -261,19 +265,20 @@ impl Handle {
     }
 
     fn note_order(&self) {
-        let mut board = self.lock();
-        board.told.get_or_insert_with(Instant::now);
-        if board.states[self.rank] == State::Running {
-            board.states[self.rank] = State::Ending;
+        let mut status = self.lock();
+        status.told_to_end_at.get_or_insert_with(Instant::now);
+        if status.states[self.rank] == State::Running {
+            status.states[self.rank] = State::Ending;
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Board> {
-        self.board.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The thread that has the link. Each message has states, and then a question or an answer, which may be empty.
+/// The thread that owns the link and exchanges states with the other members. Each message has states, and then a question or an
+/// answer, which may be empty.
 struct Talk {
     link: Link,
     handle: Handle,
@@ -283,7 +288,7 @@ struct Talk {
 
 impl Talk {
     fn lead(&mut self, questions: &Receiver<Question>) -> io::Result<()> {
-        while self.goes_on() {
+        while self.should_continue() {
             let (question, asker) = questions.recv_timeout(EXCHANGE_INTERVAL).ok().unzip();
             let states = encode(&self.handle.lock().states)?;
             let message = [states, question.unwrap_or_default()].concat();
@@ -299,20 +304,20 @@ impl Talk {
         Ok(())
     }
 
-    fn follow(&mut self, mut service: Option<Service>) -> io::Result<()> {
-        while self.goes_on() {
+    fn follow(&mut self, mut handler: Option<Service>) -> io::Result<()> {
+        while self.should_continue() {
             let handle = &self.handle;
             self.link.answer(|message| {
                 let (states, question) = decode::<Vec<State>>(message)?;
-                let mut board = handle.lock();
-                let own = board.states[handle.rank];
-                for (known, state) in board.states.iter_mut().zip(states) {
+                let mut status = handle.lock();
+                let own = status.states[handle.rank];
+                for (known, state) in status.states.iter_mut().zip(states) {
                     *known = state;
                 }
-                board.states[handle.rank] = own;
-                drop(board);
-                let service = service.as_mut().filter(|_| !question.is_empty());
-                let answer = service.map(|service| service(question)).transpose()?;
+                status.states[handle.rank] = own;
+                drop(status);
+                let handler = handler.as_mut().filter(|_| !question.is_empty());
+                let answer = handler.map(|handler| handler(question)).transpose()?;
                 Ok([encode(&own)?, answer.unwrap_or_default()].concat())
             })?;
         }
@@ -320,7 +325,7 @@ impl Talk {
     }
 
     /// Also notes an order to end.
-    fn goes_on(&self) -> bool {
+    fn should_continue(&self) -> bool {
         let end = self.inbox.requested_end();
         if end.is_some() {
             self.handle.note_order();

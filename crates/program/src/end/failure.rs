@@ -1,4 +1,4 @@
-//! Finds out why a program has failed, and what its user can do about it.
+//! Finds out why a program has failed, and what the user can do about the failure.
 
 use std::io;
 use std::process::ExitStatus;
@@ -41,7 +41,7 @@ pub fn decide_end(
     running.reports.fail_if_without_objective(end)
 }
 
-/// Adds to the reason of a failure what goes wrong when a script with `checkpoint.files` continues from a checkpoint.
+/// Adds a hint to the failure's `detail` if a script with `checkpoint.files` has failed to continue from a checkpoint.
 fn explain_restart(running: &RunningProgram<'_>, detail: &mut String, output: &[String]) {
     let is_watched = !running.program.checkpoint_files.is_empty();
     let Some(restored) = running.restored_path().filter(|_| is_watched) else {
@@ -51,9 +51,12 @@ fn explain_restart(running: &RunningProgram<'_>, detail: &mut String, output: &[
     let missing = advice::missing_file(output).map(|path| work.join(path));
     // A file that the checkpoint itself lacks needs no further pattern.
     let missing = missing.filter(|path| !path.starts_with(restored));
-    let real = work.canonicalize().unwrap_or_else(|_| work.clone());
+    let canonical_work = work.canonicalize().unwrap_or_else(|_| work.clone());
     if let Some(path) = missing {
-        if let Ok(name) = path.strip_prefix(work).or_else(|_| path.strip_prefix(real)) {
+        if let Ok(name) = path
+            .strip_prefix(work)
+            .or_else(|_| path.strip_prefix(canonical_work))
+        {
             let hint = format!(
                 "; if an earlier start has written that file, add {:?} to checkpoint.files",
                 name.display().to_string()
@@ -68,7 +71,7 @@ fn explain_restart(running: &RunningProgram<'_>, detail: &mut String, output: &[
             .saver
             .hook()
             .is_some_and(Hook::has_stepped_or_written);
-    // Further members see no values, and other errors say what their cause is.
+    // Only the first member sees values, and these errors already name the cause.
     let has_other_cause = ["out of memory", "ModuleNotFoundError"]
         .iter()
         .any(|cause| detail.contains(cause));
@@ -79,7 +82,7 @@ fn explain_restart(running: &RunningProgram<'_>, detail: &mut String, output: &[
     }
 }
 
-/// The failure of a program that saves into the working directory of an earlier start, where nobody looks.
+/// The failure of a program that saves into the working directory of an earlier start, which is not watched.
 pub fn check_folder(running: &mut RunningProgram<'_>) -> Option<AttemptEnd> {
     let (is_checkpoint, path) = running.saver.hook()?.stray()?;
     let text = format!(

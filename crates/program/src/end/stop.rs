@@ -1,4 +1,4 @@
-//! Decides when a program that must end gets SIGTERM, and when it is killed. No I/O.
+//! Decides when a program that must end gets SIGTERM, and when SIGKILL. No I/O.
 
 use std::time::{Duration, Instant};
 
@@ -7,33 +7,35 @@ use crate::save::lag::{Saves, Value};
 /// Time for a program to end before it is killed, without and with saving a checkpoint.
 const STOP_GRACE: Duration = Duration::from_secs(4);
 const SAVE_GRACE: Duration = Duration::from_secs(50);
-/// If SIGTERM has come from outside, the program has probably had it, too. A second one may interrupt its saving, so it is sent this late.
+/// If SIGTERM has come from outside, the program has probably had the signal, too. A second SIGTERM may interrupt a save, so the
+/// second signal is delayed by this time.
 const SECOND_SIGNAL_DELAY: Duration = Duration::from_secs(20);
 /// How long a checkpoint of `checkpoint.files` may take to count, after its last write.
 const PENDING_MAX: Duration = Duration::from_secs(15);
 /// A program that has written nothing for this long is not saving.
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// After this time since the order, it no longer matters that the program writes.
+/// This long after the order to stop, the program's writes no longer delay the signals.
 const WRITING_MAX: Duration = Duration::from_secs(1_800);
 
-/// What is known about the program now.
+/// A snapshot of the program's training and saving, from which [`Stop`] decides the next action.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts {
     pub now: Instant,
     pub epoch: u64,
     /// Whether there is no further checkpoint to wait for.
     pub has_saved: bool,
-    /// Whether it has begun a checkpoint of `checkpoint.files` that does not count yet.
+    /// Whether the program has begun a checkpoint of `checkpoint.files` that does not count yet.
     pub is_pending: bool,
     /// See [`Saves::delay`].
     pub save_delay: Duration,
-    /// Whether the first worker still waits for a checkpoint, to which this one may contribute.
+    /// Whether the first worker still waits for a checkpoint, to which this worker may contribute.
     pub follows_first: bool,
-    /// When it last wrote something large.
+    /// When the program last wrote something large.
     pub last_write: Option<Instant>,
     pub has_outside_signal: bool,
 }
 
+/// What to do next with a program that must end: wait, send SIGTERM, or send SIGKILL.
 #[derive(Debug, PartialEq)]
 pub enum Action {
     Wait,
@@ -41,25 +43,25 @@ pub enum Action {
     Kill { after: Duration },
 }
 
-/// The order to end a program.
+/// The state of a program's shutdown, from the order to stop through the wait for a checkpoint to SIGTERM and SIGKILL.
 #[derive(Debug)]
 pub struct Stop {
-    /// Whether it may save first.
+    /// Whether the program may save first.
     pub save: bool,
     pub is_signalled: bool,
-    /// Whether its time to end is over.
+    /// Whether the grace period is over.
     pub is_expired: bool,
     /// See [`Shells::have_ended_well`](crate::shells::Shells::have_ended_well).
     pub have_commands_ended_well: bool,
-    since: Instant,
-    /// The time to end counts from here: from the order, or from the end of the wait for a checkpoint.
+    ordered_at: Instant,
+    /// The grace period counts from here: from the order, or from the end of the wait for a checkpoint.
     grace_from: Instant,
     /// The value whose checkpoint should follow, and the number of checkpoints at the time of the order.
     awaited: Option<Value>,
     saves_before: u64,
     /// The time between two values, once the wait has moved on to a later value.
     interval: Option<Duration>,
-    /// Its epoch when its time to end was over, if it was writing then.
+    /// The program's epoch at the end of the grace period, if the program was writing then.
     overtime_epoch: Option<u64>,
 }
 
@@ -70,7 +72,7 @@ impl Stop {
             is_signalled: false,
             is_expired: false,
             have_commands_ended_well: false,
-            since: now,
+            ordered_at: now,
             grace_from: now,
             awaited: None,
             saves_before: 0,
@@ -84,8 +86,9 @@ impl Stop {
         self.saves_before = saves.checkpoint_count();
     }
 
-    /// For a program without checkpoints, whose weights are only kept files. It writes them just before or just after a value, so SIGTERM
-    /// at the next value could cut them. The wait moves on, once, to the middle of the following epoch.
+    /// For a program without checkpoints, whose weights are only kept as files. The program writes the weights just before or just after
+    /// a value, so SIGTERM at the next value could truncate the files.
+    /// The wait moves on, once, to the middle of the following epoch.
     pub fn await_middle_of_epoch(&mut self, saves: &Saves) {
         let (Some(awaited), Some(last), Some(at)) =
             (self.awaited, saves.last_value, saves.reported_at)
@@ -111,7 +114,7 @@ impl Stop {
     }
 
     pub fn may_signal(&self, now: Instant, has_outside_signal: bool) -> bool {
-        !has_outside_signal || now - self.since >= SECOND_SIGNAL_DELAY
+        !has_outside_signal || now - self.ordered_at >= SECOND_SIGNAL_DELAY
     }
 
     pub fn decide(&mut self, facts: &Facts) -> Action {
@@ -128,14 +131,14 @@ impl Stop {
         }
         if self.expire(facts, self.save) {
             Action::Kill {
-                after: facts.now - self.since,
+                after: facts.now - self.ordered_at,
             }
         } else {
             Action::Wait
         }
     }
 
-    /// Whether the time to end is over. A program that is still writing may finish that, but not train another epoch.
+    /// Whether the grace period is over. A program that is still writing may finish the write, but not train another epoch.
     pub fn expire(&mut self, facts: &Facts, may_save: bool) -> bool {
         let grace = if may_save { SAVE_GRACE } else { STOP_GRACE };
         if facts.now - self.grace_from >= grace {
@@ -147,25 +150,25 @@ impl Stop {
 
     /// Whether SIGTERM would cost a checkpoint now.
     fn is_saving(&self, facts: &Facts) -> bool {
-        if !self.save || facts.has_saved || facts.now - self.since >= WRITING_MAX {
+        if !self.save || facts.has_saved || facts.now - self.ordered_at >= WRITING_MAX {
             return false;
         }
-        let quiet = facts.now - facts.last_write.unwrap_or(self.since);
+        let quiet = facts.now - facts.last_write.unwrap_or(self.ordered_at);
         let is_awaited = self.awaited.is_some_and(|value| {
             let may_begin =
                 facts.now < value.save_by + facts.save_delay * 2 && facts.epoch <= value.epoch;
-            // Some programs print the next epoch while they still write.
+            // Some programs print the next epoch while still writing.
             may_begin || (self.is_writing(facts) && facts.epoch <= value.epoch.saturating_add(1))
         });
         is_awaited || facts.follows_first || (facts.is_pending && quiet < PENDING_MAX)
     }
 
     fn is_writing(&self, facts: &Facts) -> bool {
-        // Short epochs have no longer pauses between their saves.
+        // With short epochs, the pauses between saves are short, too.
         let interval = self.interval.filter(|_| !self.is_signalled);
         let pause = interval.map_or(WRITE_PAUSE_MAX, |i| WRITE_PAUSE_MAX.min(i / 4));
         let is_recent = |time: Instant| facts.now - time < pause;
-        facts.last_write.is_some_and(is_recent) && facts.now - self.since < WRITING_MAX
+        facts.last_write.is_some_and(is_recent) && facts.now - self.ordered_at < WRITING_MAX
     }
 }
 
@@ -175,7 +178,7 @@ mod tests {
 
     /// The seconds after the order at which a program that never ends gets SIGTERM and is killed.
     ///
-    /// - `awaits`: whether its value of epoch 1 is not saved yet, and it has 30 s to begin that.
+    /// - `awaits`: whether the value of epoch 1 is not saved yet, and the program has 30 s to begin the save.
     /// - `program`: changes the facts of each second.
     fn signals(save: bool, awaits: bool, program: impl Fn(u64, &mut Facts)) -> Vec<u64> {
         let start = Instant::now();
@@ -244,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_program_without_checkpoints_is_signalled_between_two_values() {
-        // It reports every 20 s, and then writes for some seconds.
+        // The program reports every 20 s, and then writes for some seconds.
         let signal = |writes: u64| {
             let start = Instant::now();
             let at = |second| start + Duration::from_secs(second);

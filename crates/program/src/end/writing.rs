@@ -8,20 +8,21 @@ use bonfire_runtime::machine::process::details::open_files;
 use bonfire_runtime::machine::process::tree::descendants;
 use bonfire_runtime::machine::written;
 
-/// Minimum time between two looks. With many files, the pause is `PAUSE_FACTOR` times as long as a look.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// Minimum time between two scans. With many files, the pause is `PAUSE_FACTOR` times as long as a scan.
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 4;
-/// Logs grow by less within `CHANGE_TIME`.
+/// The smallest change of size that counts as a write. Logs grow by less within `CHANGE_TIME`.
 const CHANGE_BYTES_MIN: u64 = 1 << 20;
 const CHANGE_TIME: Duration = Duration::from_secs(4);
 
+/// Detects large writes of a program by comparing the total size of the program's files between scans.
 pub(super) struct Writing {
     folders: Vec<PathBuf>,
-    /// Whether the files count that the program has open. A user's folder may be huge, and others write to it, too.
+    /// Whether the program's open files count, too. A user's folder is not scanned: it may be huge, and other programs write there.
     pub follows_open_files: bool,
-    /// The size of all files and the time, at the last looks.
-    looks: VecDeque<(u64, Instant)>,
-    next_look: Option<Instant>,
+    /// The total size of the files and the time, for each recent scan.
+    scans: VecDeque<(u64, Instant)>,
+    next_scan: Option<Instant>,
     has_compared: bool,
     last_write: Option<Instant>,
 }
@@ -30,39 +31,39 @@ impl Writing {
     pub fn new(folders: Vec<PathBuf>) -> Writing {
         Writing {
             folders,
-            looks: VecDeque::new(),
-            next_look: None,
+            scans: VecDeque::new(),
+            next_scan: None,
             has_compared: false,
             follows_open_files: false,
             last_write: None,
         }
     }
 
-    /// When the size of the files was last seen to change. Until that is known, it is assumed that it does.
+    /// When the size of the files was last seen to change. Until the scans can tell, the program is assumed to be writing now.
     pub fn last_write(&mut self) -> Option<Instant> {
         let now = Instant::now();
-        if self.next_look.is_none_or(|next| now >= next) {
+        if self.next_scan.is_none_or(|next| now >= next) {
             let bytes = self.size();
-            self.next_look = Some(Instant::now() + LOOK_INTERVAL.max(now.elapsed() * PAUSE_FACTOR));
-            self.add_look(bytes, Instant::now());
+            self.next_scan = Some(Instant::now() + SCAN_INTERVAL.max(now.elapsed() * PAUSE_FACTOR));
+            self.add_scan(bytes, Instant::now());
         }
         let assumed = (!self.has_compared).then(Instant::now);
         self.last_write.or(assumed)
     }
 
-    fn add_look(&mut self, bytes: u64, now: Instant) {
+    fn add_scan(&mut self, bytes: u64, now: Instant) {
         // At first, a small change may be the beginning of a slow write.
-        let is_clear =
+        let is_conclusive =
             |(before, time): &(u64, Instant)| *before == bytes || now - *time >= CHANGE_TIME;
-        self.has_compared |= self.looks.iter().any(is_clear);
+        self.has_compared |= self.scans.iter().any(is_conclusive);
         let has_changed = |(before, _): &(u64, Instant)| before.abs_diff(bytes) >= CHANGE_BYTES_MIN;
-        if self.looks.iter().any(has_changed) {
+        if self.scans.iter().any(has_changed) {
             self.last_write = Some(now);
             self.has_compared = true;
-            self.looks.clear();
+            self.scans.clear();
         }
-        self.looks.retain(|(_, time)| now - *time < CHANGE_TIME);
-        self.looks.push_back((bytes, now));
+        self.scans.retain(|(_, time)| now - *time < CHANGE_TIME);
+        self.scans.push_back((bytes, now));
     }
 
     fn size(&self) -> u64 {
@@ -93,19 +94,19 @@ mod tests {
 
     #[test]
     fn a_slow_disk_counts_as_writing_and_a_log_does_not() {
-        for (bytes_per_look, expected) in [(200_000, true), (50_000, false)] {
+        for (bytes_per_scan, expected) in [(200_000, true), (50_000, false)] {
             let mut writing = Writing::new(Vec::new());
             let start = Instant::now();
-            for look in 0..100 {
-                assert!(look > 3 || !writing.has_compared);
-                writing.add_look(
-                    u64::from(look) * bytes_per_look,
-                    start + LOOK_INTERVAL * look,
+            for scan in 0..100 {
+                assert!(scan > 3 || !writing.has_compared);
+                writing.add_scan(
+                    u64::from(scan) * bytes_per_scan,
+                    start + SCAN_INTERVAL * scan,
                 );
             }
             assert!(writing.has_compared);
             assert_eq!(
-                writing.last_write > Some(start + LOOK_INTERVAL * 90),
+                writing.last_write > Some(start + SCAN_INTERVAL * 90),
                 expected
             );
         }

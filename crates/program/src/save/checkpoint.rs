@@ -16,12 +16,20 @@ use bonfire_runtime::protocol::draft::{
 use bonfire_runtime::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 use bonfire_runtime::protocol::spool::{CHUNKS_PREFIX, Version, note_packed, versions_below};
 
+/// Where a checkpoint lies in the training, and the checkpoint's value of the objective if that is known yet.
+#[derive(Clone, Copy)]
+pub struct CheckpointPosition {
+    pub step: u64,
+    pub epoch: u64,
+    pub value: Option<f64>,
+}
+
 /// A checkpoint whose files are not written yet.
 pub struct PendingCheckpoint {
     id: AttemptId,
     manifest: CheckpointManifest,
     dir: PathBuf,
-    /// A folder whose files may be hard links to those of the program, and the versions that they must keep.
+    /// A folder whose files may be hard links to the program's files, and the versions that the files must keep.
     pub linked: Option<(PathBuf, Vec<(String, Version)>)>,
     outbox: Outbox,
     on_full_disk: Box<dyn FnMut(&io::Error) -> bool + Send>,
@@ -29,7 +37,7 @@ pub struct PendingCheckpoint {
 
 impl PendingCheckpoint {
     /// - `number`: different for each checkpoint of the attempt.
-    /// - `value`: the objective at this step, if it is known.
+    /// - `value`: the objective at this step, if known.
     pub fn new(
         trial: &Trial<'_>,
         number: u64,
@@ -59,14 +67,17 @@ impl PendingCheckpoint {
         }
     }
 
-    /// Its step, its epoch, and its value so far.
-    pub fn place(&self) -> (u64, u64, Option<f64>) {
-        (self.manifest.step, self.manifest.epoch, self.manifest.best)
+    pub fn position(&self) -> CheckpointPosition {
+        CheckpointPosition {
+            step: self.manifest.step,
+            epoch: self.manifest.epoch,
+            value: self.manifest.best,
+        }
     }
 
     /// Collects files and folders in the folder of the checkpoint, and hands that folder to the agent.
     ///
-    /// - `beside`: see [`BESIDE`](crate::folder::BESIDE); it need not exist. It is set if the paths are copies, which are
+    /// - `beside`: see [`BESIDE`](crate::folder::BESIDE). The folder need not exist. Set if the paths are copies, which are
     ///   only linked.
     ///
     /// # Errors
@@ -80,10 +91,10 @@ impl PendingCheckpoint {
                 let name = path
                     .file_name()
                     .ok_or_else(|| io::Error::other("it has no name"))?;
-                secure(path, &dir.join(PARTS[0]).join(name), beside.is_some())?;
+                link_or_copy(path, &dir.join(PARTS[0]).join(name), beside.is_some())?;
             }
             if let Some(beside) = beside.filter(|beside| beside.exists()) {
-                secure(beside, &dir.join(PARTS[1]), true)?;
+                link_or_copy(beside, &dir.join(PARTS[1]), true)?;
             }
             let versions = versions_below(dir);
             bytes = versions.iter().map(|(_, version)| version.1).sum();
@@ -103,10 +114,10 @@ impl PendingCheckpoint {
         Ok(())
     }
 
-    /// Reports a checkpoint whose chunks are uploaded: those of the saved files, and of the files beside them.
+    /// Reports a checkpoint whose chunks are already uploaded: the chunks of the saved files, and of the files beside the checkpoint.
     ///
     /// # Errors
-    /// It is too large, or the disk cannot be written.
+    /// The checkpoint is too large, or the disk cannot be written.
     pub fn report_uploaded(mut self, saved: Vec<BlobRef>, beside: Vec<BlobRef>) -> io::Result<()> {
         add_parts(&mut self.manifest, [saved, beside]);
         let chunks = chunks_of(&self.manifest)?;
@@ -133,15 +144,16 @@ impl PendingCheckpoint {
     }
 }
 
-/// Copies a file or folder with its times. If it is a copy already, a hard link will do, but not for what a symbolic link leads to.
-fn secure(from: &Path, to: &Path, is_copy: bool) -> io::Result<()> {
+/// Copies a file or folder and keeps the files' modification times. If the source is a copy already, a hard link is enough, except for
+/// the target of a symbolic link.
+fn link_or_copy(from: &Path, to: &Path, is_copy: bool) -> io::Result<()> {
     let entry = fs::metadata(from)?;
     let is_copy = is_copy && !from.is_symlink();
     if entry.is_dir() {
         fs::create_dir_all(to)?;
         for inner in fs::read_dir(from)? {
             let name = inner?.file_name();
-            secure(&from.join(&name), &to.join(name), is_copy)?;
+            link_or_copy(&from.join(&name), &to.join(name), is_copy)?;
         }
     } else if entry.is_file() && !(is_copy && fs::hard_link(from, to).is_ok()) {
         fs::copy(from, to)?;
@@ -150,7 +162,7 @@ fn secure(from: &Path, to: &Path, is_copy: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// An archive that gets the bytes of its files, and of the files to which links lead.
+/// Creates an archive that stores the full content of each file, and follows symbolic links.
 pub fn new_archive<W: io::Write>(to: W) -> tar::Builder<W> {
     let mut archive = tar::Builder::new(to);
     archive.follow_symlinks(true);

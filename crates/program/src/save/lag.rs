@@ -1,13 +1,13 @@
-//! Follows how far the checkpoints of a program are behind its values. No I/O.
+//! Tracks how far the checkpoints of a program are behind its values. No I/O.
 
 use std::time::{Duration, Instant};
 
-/// A value of the objective after which the program may save.
+/// The position of a reported value of the objective, and the deadline for the program to begin the checkpoint of that value.
 #[derive(Clone, Copy, Debug)]
 pub struct Value {
     pub step: u64,
     pub epoch: u64,
-    /// If the program has not begun to save by then, it will not, unless it has been that late before.
+    /// No save is expected to begin after this time, unless the program has been that late before.
     pub save_by: Instant,
 }
 
@@ -20,26 +20,26 @@ pub struct Saves {
     pub interval: Duration,
     /// The longest time from a value to its checkpoint.
     pub delay: Duration,
-    count: u64,
+    checkpoint_count: u64,
     /// The highest step of a checkpoint.
-    step: Option<u64>,
-    /// Values after this step have come in the time that the program got for saving. They would win without weights.
+    saved_step: Option<u64>,
+    /// Values after this step arrived in the time that the program got for saving. If counted, such a value could win without weights.
     doubted_after: Option<u64>,
 }
 
 impl Saves {
     pub fn add_checkpoint(&mut self, step: u64) {
-        self.count += 1;
-        self.step = self.step.max(Some(step));
+        self.checkpoint_count += 1;
+        self.saved_step = self.saved_step.max(Some(step));
     }
 
     pub fn checkpoint_count(&self) -> u64 {
-        self.count
+        self.checkpoint_count
     }
 
     /// The highest step of a checkpoint.
     pub fn saved_step(&self) -> Option<u64> {
-        self.step
+        self.saved_step
     }
 
     pub fn note_delay(&mut self, delay: Duration) {
@@ -47,14 +47,15 @@ impl Saves {
     }
 
     pub fn unsaved_value(&self) -> Option<Value> {
-        self.last_value.filter(|value| Some(value.step) > self.step)
+        self.last_value
+            .filter(|value| Some(value.step) > self.saved_step)
     }
 
     pub fn doubt_values_after(&mut self, step: u64) {
         self.doubted_after = Some(step);
     }
 
-    /// For a program that has ended by itself.
+    /// Lets all values count again. Called for a program that has ended by itself.
     pub fn trust_values(&mut self) {
         self.doubted_after = None;
     }
@@ -63,7 +64,7 @@ impl Saves {
     pub fn last_counted_step(&self) -> u64 {
         let last = self
             .doubted_after
-            .map(|step| step.max(self.step.unwrap_or(0)));
+            .map(|step| step.max(self.saved_step.unwrap_or(0)));
         last.unwrap_or(u64::MAX)
     }
 }

@@ -69,7 +69,7 @@ impl<'a> CheckpointSaver<'a> {
         self.is_saved_at_rung |= is_at_rung && reported.is_saved && self.shards.is_complete();
     }
 
-    /// Saves the checkpoint that a line hands in, if there is one. `reports` must have had the line before.
+    /// Saves the checkpoint that a line hands in, if there is one. `reports` must have processed the line already.
     pub fn save_reported(&mut self, line: &MetricsLine, reports: &mut ReportReader<'_>) {
         let Some(path) = &line.checkpoint else {
             return;
@@ -93,7 +93,7 @@ impl<'a> CheckpointSaver<'a> {
     ) -> io::Result<()> {
         let path = self.work_folder.join(path);
         note_checkpoint(&self.trial.begin.spool, &path);
-        // Copies in `BONFIRE_SAVES` are deleted after use. `bonfire.save` makes a folder for each.
+        // Copies in `BONFIRE_SAVES` are deleted after use. `bonfire.save` makes a folder for each copy.
         let mut copies = path.ancestors().take(2);
         let copy = copies.find(|path| path.parent() == Some(&self.saves_folder));
         let copy = copy.map(Path::to_owned);
@@ -127,7 +127,7 @@ impl<'a> CheckpointSaver<'a> {
     fn note_value(&mut self, at: Position, value: f64, is_saved: bool) {
         let objective = &self.trial.spec.objective;
         let is_reached = |stop_at| !objective.goal.better(stop_at, value);
-        // Only the time after its first value shows whether a program saves. Any program may finish what it is writing.
+        // Only the time after the first value shows whether a program saves. Any program may finish the current write.
         let may_save = self.is_known_to_save() || self.lag.last_value.is_none();
         let wait = if objective.stop_at.is_some_and(is_reached) {
             WINNER_SAVE_BEGIN
@@ -149,8 +149,8 @@ impl<'a> CheckpointSaver<'a> {
     }
 
     fn note_save(&mut self, at: Position) {
-        let is_own = |value: Value| (value.step, value.epoch) == (at.step, at.epoch);
-        if self.lag.unsaved_value().is_some_and(is_own)
+        let is_at_checkpoint = |value: Value| (value.step, value.epoch) == (at.step, at.epoch);
+        if self.lag.unsaved_value().is_some_and(is_at_checkpoint)
             && let Some(time) = self.lag.reported_at
         {
             self.lag.note_delay(time.elapsed());

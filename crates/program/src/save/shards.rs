@@ -1,6 +1,6 @@
 //! Writes checkpoints on another thread. All processes of a program can contribute files to a checkpoint.
 //!
-//! What each process saves in its n-th call belongs to the n-th checkpoint. Each worker uploads its files, and the first one reports the
+//! What each process saves in its n-th call belongs to the n-th checkpoint. Each worker uploads its files, and the first worker reports the
 //! checkpoint. If one of the workers cannot do that, the first worker collects all files.
 
 mod leftovers;
@@ -33,7 +33,7 @@ const PIECE_BYTES: usize = 4 << 20;
 /// Number of message tags for a checkpoint. No checkpoint has that many pieces.
 const TAGS_PER_CHECKPOINT: u64 = 1 << 32;
 
-/// Writes a checkpoint.
+/// A task for the writer thread, such as writing a checkpoint.
 type WriteTask = Box<dyn FnOnce(&mut OtherWorkers) + Send>;
 
 /// What the processes of this worker have saved for a checkpoint.
@@ -47,7 +47,7 @@ struct LocalFiles {
     pending: Option<PendingCheckpoint>,
 }
 
-/// Collects what the processes of this worker save.
+/// Collects the files that the processes of this worker save, and writes the checkpoints on a background thread.
 pub struct Shards {
     folder: PathBuf,
     /// For each incomplete checkpoint: how many processes of this worker have saved their files, and whether all could be read.
@@ -73,7 +73,7 @@ impl Shards {
         all_upload: bool,
     ) -> io::Result<Shards> {
         let workers = group.as_ref().map_or(1, Group::size) as u64;
-        let others = match group {
+        let peers = match group {
             Some(group) => OtherWorkers::Connected {
                 group,
                 socket,
@@ -83,7 +83,7 @@ impl Shards {
         };
         let (sender, receiver) = channel();
         let thread = std::thread::Builder::new().name("shards".to_owned());
-        let thread = thread.spawn(move || write_all(others, &receiver))?;
+        let thread = thread.spawn(move || write_all(peers, &receiver))?;
         Ok(Shards {
             folder,
             incomplete: BTreeMap::new(),
@@ -117,7 +117,7 @@ impl Shards {
 
     fn send(&self, task: impl FnOnce(&mut OtherWorkers) + Send + 'static) {
         if let Some((sender, _)) = &self.writer {
-            // If the thread has ended, it has reported why.
+            // A thread that has ended has already reported why.
             let _ = sender.send(Box::new(task));
         }
     }
@@ -128,7 +128,7 @@ impl Shards {
     /// - `pending`: returns the checkpoint, if this worker writes it.
     ///
     /// # Errors
-    /// It cannot be read, or another process has saved a different file with the same name.
+    /// `path` cannot be read, or another process has saved a different file with the same name.
     pub fn add(
         &mut self,
         shard: Shard,
@@ -155,9 +155,9 @@ impl Shards {
             self.incomplete.remove(&checkpoint_number);
             let waiting = self.waiting.clone();
             waiting.add_shared(&files);
-            self.send(move |others| {
+            self.send(move |peers| {
                 waiting.write(Key::Shared(checkpoint_number), || {
-                    write(others, files, &waiting).inspect_err(|error| {
+                    write(peers, files, &waiting).inspect_err(|error| {
                         eprintln!("cannot save the shared checkpoint {checkpoint_number}: {error}");
                     })
                 });
@@ -207,13 +207,13 @@ impl Shards {
     }
 }
 
-/// The other workers of the program.
+/// The writer thread's connection to the other workers of the program.
 enum OtherWorkers {
     None,
     Connected {
         group: Group,
         socket: Option<BlobSocket>,
-        /// Whether all of them are known to upload their own files.
+        /// Whether all workers are known to upload their own files.
         all_upload: bool,
     },
     /// Sending or receiving has failed.
@@ -221,11 +221,11 @@ enum OtherWorkers {
 }
 
 /// Returns whether another worker is gone.
-fn write_all(mut others: OtherWorkers, received: &Receiver<WriteTask>) -> bool {
+fn write_all(mut peers: OtherWorkers, received: &Receiver<WriteTask>) -> bool {
     for task in received {
-        task(&mut others);
+        task(&mut peers);
     }
-    match others {
+    match peers {
         OtherWorkers::None => false,
         OtherWorkers::Connected { group, .. } => group.has_closed_connection(),
         OtherWorkers::Lost => true,
@@ -238,21 +238,17 @@ pub fn delete(path: &Path) {
     let _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
 }
 
-/// How the files of all workers have come together.
+/// The result of gathering all workers' files for a shared checkpoint: received archives, or the digests of uploads.
 enum Gathered {
-    /// On the first worker, the archives of the others. `None` if a process could not save its files.
+    /// On the first worker, the archives of the other workers. `None` if a process could not save its files.
     Archives(Option<Vec<PathBuf>>),
     Uploaded(io::Result<upload::Uploaded>),
 }
 
 /// # Errors
 /// The other workers cannot be reached.
-fn gather(
-    others: &mut OtherWorkers,
-    files: &LocalFiles,
-    waiting: &Waiting,
-) -> io::Result<Gathered> {
-    match others {
+fn gather(peers: &mut OtherWorkers, files: &LocalFiles, waiting: &Waiting) -> io::Result<Gathered> {
+    match peers {
         OtherWorkers::None => Ok(Gathered::Archives(files.is_complete.then(Vec::new))),
         OtherWorkers::Lost => Err(io::Error::other("the other workers cannot be reached")),
         OtherWorkers::Connected {
@@ -291,8 +287,8 @@ fn gather(
 }
 
 /// Contributes the files of this worker. On the first worker, writes the checkpoint.
-fn write(others: &mut OtherWorkers, files: LocalFiles, waiting: &Waiting) -> io::Result<()> {
-    let archives = match gather(others, &files, waiting) {
+fn write(peers: &mut OtherWorkers, files: LocalFiles, waiting: &Waiting) -> io::Result<()> {
+    let archives = match gather(peers, &files, waiting) {
         Ok(Gathered::Archives(archives)) => archives,
         Ok(Gathered::Uploaded(uploaded)) => {
             let uploaded = uploaded?;
@@ -301,8 +297,8 @@ fn write(others: &mut OtherWorkers, files: LocalFiles, waiting: &Waiting) -> io:
             });
         }
         Err(error) => {
-            // Closes the connections, so that the others do not wait.
-            *others = OtherWorkers::Lost;
+            // Closes the connections, so that the other workers do not wait.
+            *peers = OtherWorkers::Lost;
             if files.pending.is_none() {
                 let note = lost_checkpoint(files.epoch, &error);
                 waiting.outbox.send(&ExecutorMessage::PartLost(note));
@@ -337,7 +333,7 @@ fn group_error(error: GroupError) -> io::Error {
     io::Error::other(text)
 }
 
-/// The files of this worker as an archive. It is empty on the first worker, and if files are missing.
+/// Packs the files of this worker into an archive. The archive is empty on the first worker, and if files are missing.
 fn pack(group: &Group, files: &LocalFiles) -> io::Result<File> {
     let is_first = group.rank() == 0;
     let archive = files.folder.with_extension("tar");
@@ -361,9 +357,9 @@ fn pack(group: &Group, files: &LocalFiles) -> io::Result<File> {
     Ok(file)
 }
 
-/// Sends the archive of this worker to the first worker. On the first worker, returns the archives of the others.
+/// Sends the archive of this worker to the first worker. On the first worker, returns the archives of the other workers.
 ///
-/// - `sizes`: of the archives of all workers.
+/// - `sizes`: the size of each worker's archive.
 fn gather_archives(
     group: &mut Group,
     files: &LocalFiles,
@@ -401,7 +397,7 @@ fn gather_archives(
             archive.write_all(&bytes[..bytes_of(*size) as usize])?;
         }
     }
-    // No worker may disconnect before the first one has received everything.
+    // No worker may disconnect before the first worker has received everything.
     group
         .barrier(tag + TAGS_PER_CHECKPOINT - 1)
         .map_err(group_error)?;

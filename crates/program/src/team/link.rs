@@ -8,9 +8,10 @@ use serde::de::DeserializeOwned;
 
 /// A longer message means that its sender is broken.
 const MESSAGE_BYTES_MAX: u32 = 64 << 20;
-/// A group only moves real numbers. It leaves their bits as they are.
+/// A group only transfers floats, but preserves every bit. So messages are packed into words of this size.
 const WORD_BYTES: usize = size_of::<f32>();
 
+/// This member's connection to the other members of an attempt. Sends messages as bytes over a collective [`Group`].
 pub struct Link {
     group: Group,
     tag: u64,
@@ -29,51 +30,57 @@ impl Link {
         self.group.size()
     }
 
-    /// Waits for all members. Returns what each has said, by rank.
+    /// Waits for all members. Returns the message of each member, by rank.
     pub fn exchange<T: Serialize + DeserializeOwned>(&mut self, own: &T) -> io::Result<Vec<T>> {
         let own = encode(own)?;
         let tag = self.next_tag();
         let ones = vec![1; self.size()];
-        let lengths = self.group.all_gather_slices(tag, &[length(&own)], &ones);
-        let lengths = read_lengths(&lengths.map_err(lost)?)?;
+        let lengths = self
+            .group
+            .all_gather_slices(tag, &[length_word(&own)], &ones);
+        let lengths = read_lengths(&lengths.map_err(to_io_error)?)?;
         let all = self
             .group
             .all_gather_slices(tag + 1, &words(&own), &word_counts(&lengths));
-        let all = split(&all.map_err(lost)?, &lengths);
-        all.iter().map(|one| Ok(decode(one)?.0)).collect()
+        let all = split(&all.map_err(to_io_error)?, &lengths);
+        all.iter().map(|message| Ok(decode(message)?.0)).collect()
     }
 
-    /// On the first member: sends a question to all others, and returns their answers.
+    /// On the first member: sends a question to all other members, and returns the answers.
     pub fn ask(&mut self, question: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         let tag = self.next_tag();
         let ones = vec![1; self.size()];
         let group = &mut self.group;
-        let sent = group.broadcast(tag, 0, &mut [length(question)]);
+        let sent = group.broadcast(tag, 0, &mut [length_word(question)]);
         sent.and_then(|()| group.broadcast(tag + 1, 0, &mut words(question)))
-            .map_err(lost)?;
-        let lengths = read_lengths(&group.gather(tag + 2, &[], &ones).map_err(lost)?)?;
+            .map_err(to_io_error)?;
+        let lengths = read_lengths(&group.gather(tag + 2, &[], &ones).map_err(to_io_error)?)?;
         let counts = [vec![0], word_counts(&lengths)].concat();
-        let all = group.gather(tag + 3, &[], &counts).map_err(lost)?;
+        let all = group.gather(tag + 3, &[], &counts).map_err(to_io_error)?;
         Ok(split(&all, &lengths))
     }
 
     /// On the other members: waits for a question, and answers it.
-    pub fn answer(&mut self, find: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
+    pub fn answer(&mut self, respond: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
         let tag = self.next_tag();
         let group = &mut self.group;
         let mut announced = [0.0];
-        group.broadcast(tag, 0, &mut announced).map_err(lost)?;
+        group
+            .broadcast(tag, 0, &mut announced)
+            .map_err(to_io_error)?;
         let lengths = read_lengths(&announced)?;
         let mut question = vec![0.0; word_counts(&lengths)[0]];
-        group.broadcast(tag + 1, 0, &mut question).map_err(lost)?;
-        let answer = find(&split(&question, &lengths)[0])?;
-        let sent = group.gather(tag + 2, &[length(&answer)], &[]);
+        group
+            .broadcast(tag + 1, 0, &mut question)
+            .map_err(to_io_error)?;
+        let answer = respond(&split(&question, &lengths)[0])?;
+        let sent = group.gather(tag + 2, &[length_word(&answer)], &[]);
         sent.and_then(|_| group.gather(tag + 3, &words(&answer), &[]))
             .map(drop)
-            .map_err(lost)
+            .map_err(to_io_error)
     }
 
-    /// The first of four.
+    /// Reserves four message tags, and returns the first tag.
     fn next_tag(&mut self) -> u64 {
         self.tag += 4;
         self.tag
@@ -84,16 +91,16 @@ pub fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
     postcard::to_stdvec(message).map_err(io::Error::other)
 }
 
-/// A message, and the bytes that follow it.
+/// Returns the first message and the remaining bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
     postcard::take_from_bytes(bytes).map_err(io::Error::other)
 }
 
-fn lost(error: GroupError) -> io::Error {
+fn to_io_error(error: GroupError) -> io::Error {
     io::Error::other(error.to_string())
 }
 
-fn length(message: &[u8]) -> f32 {
+fn length_word(message: &[u8]) -> f32 {
     f32::from_bits(u32::try_from(message.len()).unwrap_or(u32::MAX))
 }
 

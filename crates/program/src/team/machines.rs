@@ -1,4 +1,4 @@
-//! Finds the members of an attempt that are on one machine. They may belong to different workers, as with `bonfire run --workers 2`.
+//! Finds the members of an attempt that share a machine. The members may belong to different workers, as with `bonfire run --workers 2`.
 
 use std::fs;
 use std::io;
@@ -9,23 +9,24 @@ use serde::{Deserialize, Serialize};
 
 use super::link::Link;
 
-/// A file in the folder of an attempt. Whoever reads the right text in it has the same disk.
-const MARK: &str = "mark";
+/// A file in the folder of an attempt. A member that reads the expected text from this file has the same disk.
+const MARK_FILE: &str = "mark";
 
-/// The folders of a member.
+/// The spool folder and the trial folder of a member.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Folders {
     pub spool: PathBuf,
     pub trial: PathBuf,
 }
 
-/// The members on this machine.
+/// The members of the attempt that share this machine and its disk.
 pub struct Machine {
-    /// The folders of the first of them, unless that is this member. It unpacks the files for all.
+    /// The folders of the host: the first member on this machine, which unpacks the files for all. `None` if this member is the host.
     pub host: Option<Folders>,
     pub members: usize,
 }
 
+/// What each member announces, so that the other members can tell whether they are on the same machine.
 #[derive(Serialize, Deserialize)]
 struct Greeting {
     folders: Folders,
@@ -47,7 +48,7 @@ impl Machine {
         let own = greeting(folders)?;
         let all = link.exchange(&own)?;
         let is_here = |other: &Greeting| {
-            other.system == own.system && read(&other.folders.spool.join(MARK)) == other.mark
+            other.system == own.system && read(&other.folders.spool.join(MARK_FILE)) == other.mark
         };
         let rank = link.rank();
         let choices = link.exchange(&all.iter().position(is_here).unwrap_or(rank))?;
@@ -61,7 +62,7 @@ impl Machine {
 }
 
 fn greeting(folders: Folders) -> io::Result<Greeting> {
-    let path = folders.spool.join(MARK);
+    let path = folders.spool.join(MARK_FILE);
     let mark = bonfire_runtime::machine::random()?;
     fs::write(&path, mark.to_string())?;
     let boot = read(Path::new("/proc/sys/kernel/random/boot_id"));
@@ -76,7 +77,8 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// `choices`: for each member, the first one whose files it sees. In containers, that one may see yet another; it is no host then.
+/// `choices`: for each member, the first member whose files it sees. In containers, the chosen member may have chosen yet another
+/// member, and is then not a host.
 fn decide_hosts(choices: &[usize]) -> Vec<usize> {
     let host = |(rank, choice): (usize, &usize)| {
         if choices.get(*choice) == Some(choice) {

@@ -1,5 +1,5 @@
-//! A run by hand may have left the parts of all processes in the project. Each worker then saves its own new part, and the old parts of the
-//! others. So a file that is as it was uploaded gives way to one with the same path that another worker has written.
+//! A manual run may have left the parts of all processes in the project. Each worker then saves its own new part, and the old parts of the
+//! other workers. So a file that is unchanged since the project's upload is dropped if another worker has written the same path.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +14,7 @@ use super::{delete, group_error};
 /// The number of message tags that [`remove`] uses.
 pub(super) const TAGS: u64 = 2;
 
-/// Deletes such files from `folder`, which has this worker's copies for a checkpoint. All workers must call it.
+/// Deletes the outdated parts from `folder`, which has this worker's copies for a checkpoint. All workers must call this function.
 ///
 /// - `tag`: the last tag that was used for this checkpoint.
 ///
@@ -29,18 +29,24 @@ pub(super) fn remove(group: &mut Group, tag: u64, folder: &Path, spool: &Path) -
     if counts.map_err(group_error)?.concat().iter().sum::<f64>() < 1.0 {
         return Ok(());
     }
-    let own: Vec<f64> = written.iter().map(|(path, _)| key(path) as f64).collect();
+    let own: Vec<f64> = written
+        .iter()
+        .map(|(path, _)| path_hash(path) as f64)
+        .collect();
     let all = group.all_gather(tag + 2, &own).map_err(group_error)?;
-    let all: BTreeSet<u64> = all.iter().flatten().map(|key| *key as u64).collect();
-    for (path, _) in old.iter().filter(|(path, _)| all.contains(&key(path))) {
+    let all: BTreeSet<u64> = all.iter().flatten().map(|hash| *hash as u64).collect();
+    for (path, _) in old
+        .iter()
+        .filter(|(path, _)| all.contains(&path_hash(path)))
+    {
         delete(&folder.join(path));
     }
     Ok(())
 }
 
-/// Workers exchange real numbers, which hold six bytes exactly.
-fn key(path: &str) -> u64 {
+/// A hash of six bytes, because workers exchange only floats, and a float holds six bytes exactly.
+fn path_hash(path: &str) -> u64 {
     let digest = Digest::of(path.as_bytes());
     let bytes = digest.0.iter().take(6);
-    bytes.fold(0, |key, byte| (key << 8) | u64::from(*byte))
+    bytes.fold(0, |hash, byte| (hash << 8) | u64::from(*byte))
 }

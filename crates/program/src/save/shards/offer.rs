@@ -1,23 +1,24 @@
-//! How the workers of a program agree on the way of a checkpoint. Each announces its offer, and all draw the same conclusion.
+//! How the workers of a program agree on how to transfer a shared checkpoint. Each worker announces an offer, and all workers draw
+//! the same conclusion.
 //!
-//! The leader tells each worker whether all can upload their files. They cannot go by that alone: if a leader of version 0.2.0, which never
-//! says it, is replaced while they meet, some have been told and others not.
+//! The leader tells each worker whether all workers can upload files. That alone is not enough: a leader of version 0.2.0 never says so,
+//! and if such a leader is replaced while the workers connect, only some workers are told.
 
-/// What a worker announces.
+/// How a worker proposes to transfer its part of a shared checkpoint.
 #[derive(Clone, Copy)]
 pub(super) enum Offer {
-    /// It has packed an archive of this size for the first worker.
+    /// The worker has packed an archive of this size for the first worker.
     Archive(u64),
-    /// One of its processes could not save its files.
+    /// A process of the worker could not save its files.
     Incomplete,
-    /// It knows that all workers can upload their files. So no earlier version ever gets this offer.
+    /// The worker knows that all workers can upload their files. So no earlier version ever gets this offer.
     Upload,
 }
 
-/// What all workers do next.
+/// How all workers transfer a shared checkpoint, as concluded from all offers.
 #[derive(Debug, PartialEq)]
 pub(super) enum Agreed {
-    /// They send archives of these sizes to the first one.
+    /// The workers send archives of these sizes to the first worker.
     Archives(Vec<u64>),
     Nothing,
     Upload,
@@ -37,7 +38,7 @@ impl Offer {
     }
 }
 
-/// - `offers`: those of all workers, encoded.
+/// - `offers`: the encoded offers of all workers.
 pub(super) fn agree(offers: &[f64]) -> Agreed {
     // The upload itself finds out whether files are missing, so this comes first.
     if offers.contains(&UPLOAD) {

@@ -1,4 +1,4 @@
-//! Each worker uploads its own files of a shared checkpoint, and tells the first one only the digests. The chunks of all workers, one
+//! Each worker uploads its own files of a shared checkpoint, and tells the first worker only the digests. The chunks of all workers, one
 //! after the other, are a single archive.
 
 use std::collections::BTreeMap;
@@ -26,22 +26,22 @@ const DROPPED_MAX: usize = 32;
 const UPLOADING: f64 = -1.0;
 const FAILED: f64 = -2.0;
 
-/// What workers have uploaded.
+/// The digests of what one or more workers have uploaded for a shared checkpoint.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Uploaded {
-    /// The chunks of the saved files, and of those beside them.
+    /// The chunks of the saved files, and of the files beside the checkpoint.
     pub saved: Vec<BlobRef>,
     pub beside: Vec<BlobRef>,
-    /// The content of each file, by its path.
+    /// The content of each file, by path.
     files: BTreeMap<PathBuf, BlobRef>,
 }
 
-/// Uploads the files of this worker. On the first worker, returns what all have uploaded.
+/// Uploads the files of this worker. On the first worker, returns what all workers have uploaded.
 ///
 /// - `tag`: the last tag that was used for this checkpoint.
 ///
 /// # Errors
-/// The outer one if the other workers cannot be reached, the inner one if only this checkpoint is lost.
+/// The outer error means that the other workers cannot be reached. The inner error means that only this checkpoint is lost.
 pub(super) fn upload(
     group: &mut Group,
     socket: &BlobSocket,
@@ -73,7 +73,7 @@ pub(super) fn upload(
         })?;
         let mut own: Option<io::Result<Vec<u8>>> = None;
         loop {
-            // A worker that has finished waits in each round for the others.
+            // A worker that has finished waits in each round for the other workers.
             own = own.or_else(|| match result.recv_timeout(ROUND_INTERVAL) {
                 Ok(own) => Some(own),
                 Err(RecvTimeoutError::Timeout) => None,
@@ -86,11 +86,11 @@ pub(super) fn upload(
                 Some(Err(_)) => FAILED,
             };
             tag += 1;
-            let states = tell(group, tag, state, waiting);
+            let states = exchange_states(group, tag, state, waiting);
             let states =
-                states.inspect_err(|_| progress.is_useless.store(true, Ordering::Relaxed))?;
+                states.inspect_err(|_| progress.is_cancelled.store(true, Ordering::Relaxed))?;
             if states.contains(&FAILED) {
-                progress.is_useless.store(true, Ordering::Relaxed);
+                progress.is_cancelled.store(true, Ordering::Relaxed);
             }
             if let Some(own) = own.take_if(|_| !states.contains(&UPLOADING)) {
                 return io::Result::Ok((own, states));
@@ -104,7 +104,7 @@ pub(super) fn upload(
         Ok(json) => json,
         Err(error) => return Ok(Err(error)),
     };
-    // Workers exchange real numbers.
+    // Workers exchange only floats.
     let numbers: Vec<f32> = json.iter().copied().map(f32::from).collect();
     let lengths: Vec<usize> = states.iter().map(|length| *length as usize).collect();
     let others = group
@@ -115,7 +115,8 @@ pub(super) fn upload(
         .chain(others.into_iter().map(|byte| byte as u8))
         .collect();
     let joined = join(&all);
-    // No worker may disconnect before the first one has received everything. If the parts do not fit, each keeps its own as files.
+    // No worker may disconnect before the first worker has received everything. If the parts do not fit, each worker keeps
+    // its own part as files.
     let state = if joined.is_ok() { 0.0 } else { FAILED };
     let states = group.all_gather(tag + 2, &[state]).map_err(group_error)?;
     let is_refused = joined.is_ok() && states.concat().contains(&FAILED);
@@ -126,9 +127,14 @@ pub(super) fn upload(
     })
 }
 
-/// Sends the state of this worker, and returns those of all. With it go the number of its newest checkpoint and, from the first worker,
-/// the numbers of those that all must drop.
-fn tell(group: &mut Group, tag: u64, state: f64, waiting: &Waiting) -> io::Result<Vec<f64>> {
+/// Sends the state of this worker, and returns the states of all workers. The message also has the number of this worker's newest
+/// checkpoint and, from the first worker, the numbers of the checkpoints that all workers must drop.
+fn exchange_states(
+    group: &mut Group,
+    tag: u64,
+    state: f64,
+    waiting: &Waiting,
+) -> io::Result<Vec<f64>> {
     let mut message = vec![state, waiting.newest() as f64];
     if group.rank() == 0 {
         let dropped = waiting.drop_shared(DROPPED_MAX);
@@ -136,7 +142,7 @@ fn tell(group: &mut Group, tag: u64, state: f64, waiting: &Waiting) -> io::Resul
     }
     message.resize(2 + DROPPED_MAX, -1.0);
     let all = group.all_gather(tag, &message).map_err(group_error)?;
-    let column = |index: usize| all.iter().filter_map(move |one| one.get(index).copied());
+    let column = |index: usize| all.iter().filter_map(move |row| row.get(index).copied());
     let dropped = all.iter().take(1).flatten().skip(2).filter(|n| **n >= 0.0);
     let dropped: Vec<u64> = dropped.map(|number| *number as u64).collect();
     waiting.agree(column(1).map(|n| n as u64).min().unwrap_or(0), &dropped);
@@ -147,14 +153,14 @@ fn not_saved() -> io::Error {
     io::Error::other("a process could not save its files")
 }
 
-/// Joins what the workers have uploaded. `json`: one object for each.
+/// Joins what the workers have uploaded. `json`: one object for each worker.
 fn join(json: &[u8]) -> io::Result<Uploaded> {
     let mut all = Uploaded::default();
-    for one in serde_json::Deserializer::from_slice(json).into_iter::<Uploaded>() {
-        let one = one?;
-        all.saved.extend(one.saved);
-        all.beside.extend(one.beside);
-        for (path, blob) in one.files {
+    for part in serde_json::Deserializer::from_slice(json).into_iter::<Uploaded>() {
+        let part = part?;
+        all.saved.extend(part.saved);
+        all.beside.extend(part.beside);
+        for (path, blob) in part.files {
             if all
                 .files
                 .insert(path.clone(), blob)
@@ -167,14 +173,15 @@ fn join(json: &[u8]) -> io::Result<Uploaded> {
     Ok(all)
 }
 
-/// What the thread that uploads shares with the one that talks to the other workers.
+/// The state that the uploading thread shares with the thread that talks to the other workers.
 #[derive(Default)]
 struct Progress {
     left_bytes: AtomicU64,
     /// Set if another worker has failed.
-    is_useless: AtomicBool,
+    is_cancelled: AtomicBool,
 }
 
+/// Uploads this worker's files of a shared checkpoint.
 struct Upload<'a> {
     socket: &'a BlobSocket,
     progress: &'a Progress,
@@ -189,7 +196,7 @@ impl Upload<'_> {
             .map(|(_, version)| version.1)
             .sum();
         self.progress.left_bytes.store(bytes, Ordering::Relaxed);
-        // The files beside the checkpoint are an archive of their own.
+        // The files beside the checkpoint are a separate archive.
         let beside = folder.join(BESIDE);
         let moved = folder.with_extension("beside");
         let has_beside = beside.exists();
@@ -221,14 +228,14 @@ impl Upload<'_> {
     fn send(&self, folder: &Path) -> io::Result<UploadedFolder> {
         let Progress {
             left_bytes,
-            is_useless,
+            is_cancelled,
         } = self.progress;
         let before = left_bytes.load(Ordering::Relaxed);
         self.socket
             .upload_folder(folder.to_owned(), self.is_last, &|sent| {
-                // The last bytes are still on their way.
+                // The last bytes are still in transit.
                 left_bytes.store(before.saturating_sub(sent).max(1), Ordering::Relaxed);
-                if is_useless.load(Ordering::Relaxed) {
+                if is_cancelled.load(Ordering::Relaxed) {
                     Err(not_saved())
                 } else {
                     Ok(())

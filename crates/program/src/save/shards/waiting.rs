@@ -1,8 +1,8 @@
-//! The checkpoints that wait to be written. Those that retention would delete as soon as the newer ones are stored are dropped, so that the
-//! disk holds only a few. Nothing is kept after the checkpoint of a rung, so that one is always the newest.
+//! The checkpoints that wait to be written. A checkpoint is dropped if retention would delete it as soon as the newer checkpoints are
+//! stored, so the disk holds only a few. Nothing is kept after the checkpoint of a rung, so that checkpoint is always the newest.
 //!
-//! All workers must drop the same shared checkpoints, and only the first one knows their values. So it decides, and tells the others
-//! while they upload.
+//! All workers must drop the same shared checkpoints, and only the first worker knows the values. So the first worker decides, and
+//! tells the other workers during an upload.
 
 use std::fs;
 use std::io;
@@ -16,23 +16,25 @@ use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 use bonfire_runtime::protocol::spool::note_saved;
 
-use super::super::checkpoint::PendingCheckpoint;
+use super::super::checkpoint::{CheckpointPosition, PendingCheckpoint};
 use super::{LocalFiles, delete};
 use crate::folder::BESIDE;
 
+/// Identifies a checkpoint in the write queue.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Key {
     /// Saved by the first process alone.
     Own(u64),
-    /// With the number that all workers know.
+    /// Saved by all processes. All workers know the checkpoint by this number.
     Shared(u64),
 }
 
+/// A checkpoint that waits to be written.
 struct Entry {
     key: Key,
-    /// Step, epoch and value. `None` on further workers, and if it is not kept.
-    place: Option<(u64, u64, Option<f64>)>,
-    /// Whether it can replace others.
+    /// `None` on all workers but the first, and if the checkpoint is not kept.
+    position: Option<CheckpointPosition>,
+    /// Whether this checkpoint can replace other checkpoints.
     is_complete: bool,
     /// What the program has saved.
     paths: Vec<PathBuf>,
@@ -40,6 +42,7 @@ struct Entry {
     copy: Option<PathBuf>,
 }
 
+/// The queued checkpoints and the counters, behind the lock of [`Waiting`].
 #[derive(Default)]
 struct Queue {
     entries: Vec<Entry>,
@@ -49,22 +52,22 @@ struct Queue {
     newest_of_all: u64,
 }
 
-/// Cheap to clone; clones share the queue.
+/// The queue of checkpoints that wait to be written. Drops superseded checkpoints. Cheap to clone; clones share the queue.
 #[derive(Clone)]
 pub(super) struct Waiting {
     queue: Arc<Mutex<Queue>>,
     retention: Arc<Mutex<QueueRetention>>,
-    has_others: bool,
+    has_other_workers: bool,
     pub spool: PathBuf,
     pub outbox: Outbox,
 }
 
 impl Waiting {
-    pub fn new(trial: &Trial<'_>, has_others: bool) -> Waiting {
+    pub fn new(trial: &Trial<'_>, has_other_workers: bool) -> Waiting {
         Waiting {
             queue: Arc::default(),
             retention: Arc::clone(&trial.retention),
-            has_others,
+            has_other_workers,
             spool: trial.begin.spool.clone(),
             outbox: trial.outbox.clone(),
         }
@@ -76,7 +79,7 @@ impl Waiting {
         let key = Key::Own(queue.own_count);
         queue.entries.push(Entry {
             key,
-            place: Some(pending.place()),
+            position: Some(pending.position()),
             is_complete: path.exists(),
             paths: vec![path.to_owned()],
             copy,
@@ -91,7 +94,7 @@ impl Waiting {
         let paths = paths.map(|entry| entry.path());
         let entry = Entry {
             key: Key::Shared(files.checkpoint_number),
-            place: files.pending.as_ref().map(PendingCheckpoint::place),
+            position: files.pending.as_ref().map(PendingCheckpoint::position),
             is_complete: files.is_complete,
             paths: paths.filter(|path| !path.ends_with(BESIDE)).collect(),
             copy: Some(files.folder.clone()),
@@ -102,16 +105,16 @@ impl Waiting {
             queue.newest = files.checkpoint_number;
         }
         drop(queue);
-        if !self.has_others {
+        if !self.has_other_workers {
             self.drop_replaced(usize::MAX, |_| true);
         }
     }
 
     pub fn set_value(&self, step: u64, value: f64) {
         let mut queue = self.lock();
-        let places = queue.entries.iter_mut().filter_map(|e| e.place.as_mut());
-        for place in places.filter(|place| place.0 == step) {
-            place.2 = Some(value);
+        let positions = queue.entries.iter_mut().filter_map(|e| e.position.as_mut());
+        for position in positions.filter(|position| position.step == step) {
+            position.value = Some(value);
         }
     }
 
@@ -120,14 +123,14 @@ impl Waiting {
         let Some(entry) = self.take(|other| other == key).pop() else {
             return;
         };
-        // The program may change a file that is no copy, so its version is noted first. The agent knows whether it gets stored.
-        if entry.place.is_some() {
-            self.note(&entry);
+        // The program may change a file that is not a copy, so the version is noted first. The agent knows whether the file gets stored.
+        if entry.position.is_some() {
+            self.note_saved_paths(&entry);
         }
-        match (write(), entry.place) {
-            (Ok(()), None) => self.note(&entry),
-            (Err(error), Some((_, epoch, _))) => {
-                let note = lost_checkpoint(epoch, error);
+        match (write(), entry.position) {
+            (Ok(()), None) => self.note_saved_paths(&entry),
+            (Err(error), Some(position)) => {
+                let note = lost_checkpoint(position.epoch, error);
                 self.outbox.send(&ExecutorMessage::CheckpointLost(note));
             }
             _ => {}
@@ -139,7 +142,8 @@ impl Waiting {
         self.lock().newest
     }
 
-    /// On the first worker: drops shared checkpoints that are replaced by one which all workers have, and returns their numbers.
+    /// On the first worker: drops shared checkpoints that are replaced by a checkpoint which all workers have, and returns the dropped
+    /// numbers.
     pub fn drop_shared(&self, count_max: usize) -> Vec<u64> {
         let newest = self.lock().newest_of_all;
         let is_everywhere = |key| matches!(key, Key::Shared(number) if number <= newest);
@@ -149,7 +153,7 @@ impl Waiting {
             .collect()
     }
 
-    /// Takes what the workers have told each other.
+    /// Applies what the workers have told each other.
     pub fn agree(&self, newest_of_all: u64, dropped: &[u64]) {
         self.lock().newest_of_all = newest_of_all;
         self.drop_all(|key| matches!(key, Key::Shared(number) if dropped.contains(&number)));
@@ -159,36 +163,43 @@ impl Waiting {
         let queue = self.lock();
         let entries = queue.entries.iter();
         let entries = entries.filter(|entry| entry.is_complete && is_candidate(entry.key));
-        let places = entries.clone().filter_map(|entry| entry.place);
-        let places: Vec<_> = places.map(|(step, _, value)| (step, value)).collect();
+        let positions = entries.clone().filter_map(|entry| entry.position);
+        let values: Vec<_> = positions.map(|at| (at.step, at.value)).collect();
         let retention = self.retention.lock();
         let steps = retention
             .unwrap_or_else(PoisonError::into_inner)
-            .superseded(&places);
-        let replaced =
-            entries.filter(|entry| entry.place.is_none_or(|place| steps.contains(&place.0)));
+            .superseded(&values);
+        let replaced = entries.filter(|entry| {
+            entry
+                .position
+                .is_none_or(|position| steps.contains(&position.step))
+        });
         let keys: Vec<Key> = replaced.map(|entry| entry.key).take(count_max).collect();
         drop(queue);
         self.drop_all(|key| keys.contains(&key));
         keys
     }
 
-    fn drop_all(&self, is_meant: impl Fn(Key) -> bool) {
-        for entry in self.take(is_meant) {
-            self.note(&entry);
+    fn drop_all(&self, is_selected: impl Fn(Key) -> bool) {
+        for entry in self.take(is_selected) {
+            self.note_saved_paths(&entry);
             entry.copy.iter().for_each(|copy| delete(copy));
         }
     }
 
-    fn note(&self, entry: &Entry) {
+    fn note_saved_paths(&self, entry: &Entry) {
         for path in &entry.paths {
-            note_saved(&self.spool, path, entry.place.map(|place| place.0));
+            note_saved(
+                &self.spool,
+                path,
+                entry.position.map(|position| position.step),
+            );
         }
     }
 
-    fn take(&self, is_meant: impl Fn(Key) -> bool) -> Vec<Entry> {
+    fn take(&self, is_selected: impl Fn(Key) -> bool) -> Vec<Entry> {
         let mut queue = self.lock();
-        let taken = queue.entries.extract_if(.., |entry| is_meant(entry.key));
+        let taken = queue.entries.extract_if(.., |entry| is_selected(entry.key));
         taken.collect()
     }
 
