@@ -5,7 +5,9 @@ use std::path::Path;
 use bonfire_trial::{Error, Files, Result};
 use burn::data::dataset::{Dataset, DatasetError};
 
+/// An item, or the reason why a file cannot be decoded.
 type Decoded<I> = std::result::Result<I, Box<dyn std::error::Error>>;
+/// Makes an item from the path and the content of a file.
 type Decode<I> = dyn Fn(&str, Vec<u8>) -> Decoded<I> + Send + Sync;
 
 /// A dataset with one item for each file. With `data.stream`, each worker downloads only about its share in an epoch, provided that

@@ -23,11 +23,12 @@ use self::statistics::Statistics;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub fn synchronize<M: Module>(model: M, group: &mut Group) -> Result<M> {
-    struct Broadcast<'a> {
+    /// Replaces each weight with the first worker's, and keeps the first error.
+    struct WeightBroadcaster<'a> {
         group: &'a mut Group,
         result: Result<()>,
     }
-    impl ModuleMapper for Broadcast<'_> {
+    impl ModuleMapper for WeightBroadcaster<'_> {
         fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
             // Quantised weights are not drawn, but loaded.
             if self.result.is_err() || !param.val().dtype().is_float() {
@@ -44,7 +45,7 @@ pub fn synchronize<M: Module>(model: M, group: &mut Group) -> Result<M> {
             }
         }
     }
-    let mut broadcast = Broadcast {
+    let mut broadcast = WeightBroadcaster {
         group,
         result: Ok(()),
     };
@@ -84,11 +85,11 @@ pub fn gradients<M: Module>(
                 .first()
                 .ok_or_else(|| Error::new("the batch has no shards"))?,
         );
-        statistics::settle(model);
+        statistics::apply_pending_update(model);
         return gradients;
     }
-    // The vector has the changes of the statistics. Each trained tensor follows, with a number that is 0 unless it has a gradient, and then
-    // that gradient. An optimiser skips a tensor without a gradient, but not one with zeros.
+    // The vector begins with the changes of the statistics. Then each trained tensor has a flag (0 for no gradient) and the gradient.
+    // The flag is needed because an optimiser skips a tensor without a gradient, but not a tensor whose gradient is zero.
     let statistics = Statistics::of(model);
     let mut length = Length(statistics.length());
     model.visit(&mut length);
@@ -112,6 +113,7 @@ pub fn gradients<M: Module>(
     Ok(unpack.gradients)
 }
 
+/// Adds up how many values a model's gradients take in the flat vector that the workers average.
 struct Length(usize);
 
 impl ModuleVisitor for Length {
@@ -120,6 +122,7 @@ impl ModuleVisitor for Length {
     }
 }
 
+/// Appends a model's gradients to the flat vector.
 struct Pack<'a> {
     gradients: GradientsParams,
     values: &'a mut Vec<f32>,
@@ -138,6 +141,7 @@ impl ModuleVisitor for Pack<'_> {
     }
 }
 
+/// Reads a model's gradients back from the flat vector.
 struct Unpack<'a> {
     gradients: GradientsParams,
     values: &'a [f32],

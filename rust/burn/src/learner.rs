@@ -27,11 +27,11 @@ use self::training::{End, Training};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait LaunchTrial<M: LearnerModel> {
-    /// Replaces `launch`. It reports the metrics, as `valid.loss` and so on, saves checkpoints, continues from them, and trains together
+    /// Replaces `launch`. Reports the metrics, as `valid.loss` and so on, saves checkpoints, continues from them, and trains together
     /// with the other workers. The loader for training must come from [`DataLoaderBuilder`](crate::DataLoaderBuilder).
     ///
-    /// This returns only when the training is complete, and only on the first worker; otherwise it ends the process. So the code after it
-    /// runs once, as by hand. An error of the dataset or of a metric is returned, and not left in the result.
+    /// This returns only when the training is complete, and only on the first worker; otherwise it ends the process. So the code after
+    /// the call runs once, as by hand. An error of the dataset or of a metric is returned, and not left in the result.
     ///
     /// `with_training_strategy` and `gradient_checkpointing` of the training have no effect, because burn does not show them to other
     /// crates. Use `resources.workers` for several GPUs, and create the model on `device.autodiff().gradient_checkpointing()`.
@@ -80,10 +80,11 @@ impl<M: LearnerModel> LaunchTrial<M> for SupervisedTraining<M> {
     }
 }
 
+/// The custom strategy through which burn runs this crate's training loop.
 struct Strategy {
     trial: &'static Trial,
     metrics: Metrics,
-    /// `fit` has no way to return this.
+    /// How the training has ended, which `fit` has no way to return.
     end: OnceLock<Result<End>>,
 }
 

@@ -14,7 +14,7 @@ use burn::data::dataset::Dataset;
 use burn::data::dataset::transform::PartialDataset;
 use burn::tensor::Device;
 
-pub(crate) use self::pass::draw;
+pub(crate) use self::pass::draw_random_bits;
 use self::pass::{Pass, Source};
 use crate::FileDataset;
 
@@ -40,6 +40,7 @@ pub struct DataLoaderBuilder<I, O> {
     options: Options,
 }
 
+/// The settings that a [`DataLoaderBuilder`] collects.
 #[derive(Clone, Default)]
 struct Options {
     batch_size: Option<usize>,
@@ -106,7 +107,7 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
         self
     }
 
-    /// The device that the batcher gets. A Learner chooses that of its model.
+    /// The device that the batcher gets. A Learner chooses the model's device.
     ///
     /// ```no_run
     /// # fn example(builder: bonfire_burn::DataLoaderBuilder<f32, burn::Tensor<1>>) {
@@ -154,7 +155,7 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
     }
 }
 
-/// What the training loop wants of a loader.
+/// The epoch, or the rest of an epoch, that the training loop asks a loader for.
 #[derive(Clone, Copy)]
 pub(crate) struct Request {
     pub epoch: usize,
@@ -164,18 +165,20 @@ pub(crate) struct Request {
     pub seed: u64,
 }
 
+/// A loader's response to a [`Request`]: the batches that the loader will yield, and the seed that shuffles the rows.
 pub(crate) struct Answer {
     pub batches: Result<Arc<[Batch]>>,
     pub shuffle: Option<u64>,
 }
 
-// burn hands the loop a `dyn DataLoader`, which can neither be downcast nor be given arguments. These carry them through one call of `iter`.
+// burn hands the loop a `dyn DataLoader`, which can neither be downcast nor be given arguments. These cells carry the request and the
+// response through one call of `iter`.
 thread_local! {
     static REQUEST: Cell<Option<Request>> = const { Cell::new(None) };
-    static ANSWER: Cell<Option<Answer>> = const { Cell::new(None) };
+    static RESPONSE: Cell<Option<Answer>> = const { Cell::new(None) };
 }
 
-/// The iterator has an input for each shard of the answer. Other loaders than ours give no answer.
+/// The iterator has an input for each shard of the response. Only the loaders of this crate respond.
 pub(crate) fn request<O>(
     loader: &dyn DataLoader<O>,
     request: Request,
@@ -183,9 +186,10 @@ pub(crate) fn request<O>(
     REQUEST.set(Some(request));
     let inputs = loader.iter();
     REQUEST.take();
-    (inputs, ANSWER.take())
+    (inputs, RESPONSE.take())
 }
 
+/// The data loader that [`DataLoaderBuilder`] builds.
 struct Loader<I, O> {
     builder: DataLoaderBuilder<I, O>,
     dataset: Arc<dyn Dataset<I>>,
@@ -225,7 +229,7 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoader<O> for Load
             seed: 0,
         }));
         if request.is_some() {
-            ANSWER.set(Some(Answer {
+            RESPONSE.set(Some(Answer {
                 batches: batches.clone(),
                 shuffle: self.builder.options.shuffle,
             }));

@@ -9,9 +9,9 @@ use std::{env, fs};
 
 use walkdir::WalkDir;
 
-use self::stream::Stream;
+use self::stream::{FileRequest, Stream};
 use crate::order::Pieces;
-use crate::trial::path_in;
+use crate::trial::path_from_env;
 use crate::{Error, Order, Result};
 
 /// Larger pieces need fewer downloads.
@@ -37,19 +37,21 @@ pub struct Files {
     pieces: Arc<Pieces>,
 }
 
+/// Where the files of a dataset are read from.
 enum Source {
     Folder(PathBuf),
     Stream(Stream),
 }
 
+/// One file of a dataset.
 struct Entry {
     path: String,
-    /// In a stream, its place among the bytes of all files. In a folder, only the length counts.
+    /// In a stream, the file's position among the bytes of all files. In a folder, only the length counts.
     bytes: Range<u64>,
 }
 
 impl Files {
-    /// Lists all files below `subfolder`, which may be `""`. Without `data.files`, as by hand, the folder `local` takes its place.
+    /// Lists all files below `subfolder`, which may be `""`. Without `data.files`, as by hand, the folder `local` is used instead.
     /// Fails if there are no files.
     ///
     /// ```no_run
@@ -63,16 +65,18 @@ impl Files {
         let prefix: String = parts.flat_map(|part| [part, "/"]).collect();
         let source = match env::var("BONFIRE_FILES") {
             Ok(address) => Source::Stream(Stream::new(address)),
-            Err(_) => {
-                Source::Folder(path_in("BONFIRE_DATA").unwrap_or_else(|| local.as_ref().to_owned()))
-            }
+            Err(_) => Source::Folder(
+                path_from_env("BONFIRE_DATA").unwrap_or_else(|| local.as_ref().to_owned()),
+            ),
         };
-        let (entries, place) = match &source {
+        let (entries, location) = match &source {
             Source::Stream(stream) => (stream.list(&prefix)?, "data.files".to_owned()),
             Source::Folder(folder) => (list(folder, &prefix)?, folder.display().to_string()),
         };
         if entries.is_empty() {
-            return Err(Error::new(format!("{place} has no files below {prefix:?}")));
+            return Err(Error::new(format!(
+                "{location} has no files below {prefix:?}"
+            )));
         }
         let pieces = Arc::new(cut_pieces(&entries));
         Ok(Files {
@@ -124,10 +128,11 @@ impl Files {
     pub fn read(&self, rows: &[usize]) -> Result<Vec<Vec<u8>>> {
         match &self.source {
             Source::Stream(stream) => {
-                let ranges = rows
-                    .iter()
-                    .map(|row| [self.entries[*row].bytes.clone(), self.piece_around(*row)]);
-                stream.read(&ranges.into_iter().collect::<Vec<_>>())
+                let requests = rows.iter().map(|row| FileRequest {
+                    bytes: self.entries[*row].bytes.clone(),
+                    piece: self.piece_around(*row),
+                });
+                stream.read(&requests.into_iter().collect::<Vec<_>>())
             }
             Source::Folder(folder) => {
                 let paths = rows.iter().map(|row| folder.join(self.path(*row)));

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bonfire_collective::{self as collective, GroupError, Membership, Sums, Tree};
 
-use crate::trial::path_in;
+use crate::trial::path_from_env;
 use crate::{Batch, Error, Result, Shard, Trial};
 
-/// The coordinator finds lost workers. A living one may load or validate for hours.
+/// The coordinator finds lost workers. A live worker may load or validate for hours.
 const SILENCE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Longer than the coordinator takes to notice a lost worker.
 const RESTART_WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// The workers of a trial. All of them must make the same calls in the same order. With one worker, as by hand, no port is opened.
+/// The workers of a trial. All workers must make the same calls in the same order. With one worker, as by hand, no port is opened.
 ///
 /// ```no_run
 /// # let trial = bonfire_trial::Trial::current()?;
@@ -30,13 +30,13 @@ const RESTART_WAIT_MAX: Duration = Duration::from_secs(20);
 /// ```
 pub struct Group {
     trial: &'static Trial,
-    others: Option<collective::Group>,
+    peers: Option<collective::Group>,
     /// Counts the exchanges, so that workers notice if they are out of step.
     tag: u64,
 }
 
 impl Group {
-    /// Waits for the other workers, and connects to them. Call this once. The connections are encrypted if those of the fleet are.
+    /// Waits for the other workers, and connects to them. Call this once. The connections are encrypted if the fleet's connections are.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -45,15 +45,15 @@ impl Group {
     /// ```
     pub fn join(trial: &'static Trial) -> Result<Group> {
         trial.note_followed("resources.workers");
-        let others = (trial.workers() > 1).then(|| connect(trial)).transpose()?;
+        let peers = (trial.workers() > 1).then(|| connect(trial)).transpose()?;
         Ok(Group {
             trial,
-            others,
+            peers,
             tag: 0,
         })
     }
 
-    /// The mean over all virtual shards of a batch, weighted by their rows. Its bits do not depend on the number of workers.
+    /// The mean over all virtual shards of a batch, weighted by their rows. The result's bits do not depend on the number of workers.
     ///
     /// `compute` returns `length` values for each shard of this worker, such as the gradient of the shard's mean loss.
     ///
@@ -85,7 +85,7 @@ impl Group {
             values.iter_mut().for_each(|value| *value *= weight);
             tree.add(shard.index as u32, values).map_err(Error::new)?;
         }
-        let total = if self.others.is_some() {
+        let total = if self.peers.is_some() {
             let own = tree.into_nodes().into_iter();
             let own = own.map(|(node, values)| {
                 (
@@ -96,8 +96,8 @@ impl Group {
                     },
                 )
             });
-            let total = self.exchange(|others, tag| {
-                others.all_reduce_shards(tag, shards, length, own.collect())
+            let total = self.exchange(|peers, tag| {
+                peers.all_reduce_shards(tag, shards, length, own.collect())
             })?;
             total.map(|sums| sums.values)
         } else {
@@ -106,7 +106,7 @@ impl Group {
         total.ok_or_else(|| Error::new("the batch has no shards"))
     }
 
-    /// For each condition, whether it holds on any worker. So all workers stop at the same step.
+    /// Whether each condition holds on any worker. So all workers stop at the same step.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -115,14 +115,13 @@ impl Group {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn any<const N: usize>(&mut self, conditions: [bool; N]) -> Result<[bool; N]> {
-        let all =
-            self.exchange(|others, tag| others.all_gather(tag, &conditions.map(f64::from)))?;
+        let all = self.exchange(|peers, tag| peers.all_gather(tag, &conditions.map(f64::from)))?;
         Ok(std::array::from_fn(|i| {
             conditions[i] || all.iter().any(|votes| votes.get(i) == Some(&1.0))
         }))
     }
 
-    /// Gives all workers the values of the first one, such as its initial weights. All must pass equally many.
+    /// Gives all workers the values of the first worker, such as the initial weights. All workers must pass equally many values.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -132,7 +131,7 @@ impl Group {
     /// ```
     pub fn broadcast(&mut self, values: &mut [f32]) -> Result<()> {
         let lengths = self
-            .exchange(|others, tag| others.all_gather(tag, &[values.len() as f64]))?
+            .exchange(|peers, tag| peers.all_gather(tag, &[values.len() as f64]))?
             .concat();
         if lengths
             .iter()
@@ -142,7 +141,7 @@ impl Group {
                 "the workers have different numbers of values: {lengths:?}"
             )));
         }
-        self.exchange(|others, tag| others.broadcast(tag, 0, values))
+        self.exchange(|peers, tag| peers.broadcast(tag, 0, values))
     }
 
     /// Without other workers, the result is the default.
@@ -151,13 +150,13 @@ impl Group {
         call: impl FnOnce(&mut collective::Group, u64) -> std::result::Result<T, GroupError>,
     ) -> Result<T> {
         self.tag += 1;
-        let Some(others) = &mut self.others else {
+        let Some(peers) = &mut self.peers else {
             return Ok(T::default());
         };
-        call(others, self.tag).map_err(|error| {
-            // Another worker has failed or is lost. That must become the trial's reason, so this one must not fail first.
+        call(peers, self.tag).map_err(|error| {
+            // Another worker has failed or is lost. The trial must fail for that reason, so this worker must not fail first.
             if matches!(error, GroupError::Disconnected { .. }) {
-                self.trial.wait_for_order(RESTART_WAIT_MAX);
+                self.trial.wait_for_stop_request(RESTART_WAIT_MAX);
             }
             Error::new(error)
         })
@@ -165,7 +164,7 @@ impl Group {
 }
 
 fn connect(trial: &'static Trial) -> Result<collective::Group> {
-    let file = path_in("BONFIRE_GROUP")
+    let file = path_from_env("BONFIRE_GROUP")
         .ok_or_else(|| Error::new("this worker gives programs no group: upgrade it"))?;
     let text = fs::read_to_string(&file).map_err(|e| Error::cannot("read", file.display(), e))?;
     let own = Membership::parse(&text)
@@ -179,10 +178,10 @@ fn connect(trial: &'static Trial) -> Result<collective::Group> {
     };
     let listener =
         TcpListener::bind(address).map_err(|e| Error::cannot("listen on", address, e))?;
-    // Later, an order to stop must not cancel anything: the workers finish their step together, and save.
+    // Later, a stop request must not cancel anything: the workers finish their step together, and save.
     let is_connecting = Arc::new(AtomicBool::new(true));
     let flag = Arc::clone(&is_connecting);
-    let is_cancelled = Box::new(move || flag.load(Ordering::Relaxed) && trial.has_order_to_stop());
+    let is_cancelled = Box::new(move || flag.load(Ordering::Relaxed) && trial.is_stop_requested());
     let group = collective::Group::connect(
         own.rank,
         &own.members,

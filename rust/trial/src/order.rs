@@ -1,4 +1,4 @@
-//! Which rows each virtual shard gets in each step. No I/O. A continued trial relies on the same order, so it must never change.
+//! Which rows each virtual shard gets in each step. No I/O. A continued trial relies on the same order, so the order must never change.
 //!
 //! Files are downloaded in *pieces* of neighbouring files. For each epoch, the pieces are shuffled, and cut into one *lane* for each virtual
 //! shard. A shard takes its rows only from its lane, so a worker downloads only the lanes of its shards.
@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use crate::{Error, Result, Trial};
 
-/// Lanes are shuffled in windows. The windows of all lanes together have this size, so that they fit into the caches of the workers.
+/// Lanes are shuffled in windows. The windows of all lanes together have this size, in order to fit into the caches of the workers.
 const WINDOWS_BYTES: u64 = 1 << 30;
 
-/// The batches of a dataset. They depend on the seeds, the epoch and the virtual shards, but not on the workers or on earlier epochs.
+/// The batches of a dataset. The batches depend on the seeds, the epoch and the virtual shards, but not on the workers or earlier epochs.
 ///
 /// ```no_run
 /// # let trial = bonfire_trial::Trial::current()?;
@@ -32,10 +32,11 @@ pub struct Order {
     pub(crate) pieces: Option<Arc<Pieces>>,
 }
 
+/// The ranges of neighbouring rows that a worker downloads together.
 #[derive(Debug)]
 pub(crate) struct Pieces {
     pub rows: Vec<Range<usize>>,
-    /// The mean.
+    /// The mean size of a row.
     pub row_bytes: u64,
 }
 
@@ -53,7 +54,7 @@ pub(crate) struct Pieces {
 pub struct Batch {
     /// How many rows of the epoch all workers together have done before and after this step.
     pub positions: Range<usize>,
-    /// In a short last batch, a further worker may have none.
+    /// In a short last batch, a further worker may have no shard.
     pub shards: Vec<Shard>,
 }
 
@@ -70,7 +71,7 @@ pub struct Batch {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Shard {
-    /// Its number among the virtual shards of all workers.
+    /// The shard's number among the virtual shards of all workers.
     pub index: usize,
     /// Indexes into the dataset; at least one.
     pub rows: Vec<usize>,
@@ -126,11 +127,11 @@ impl Order {
                 "{workers} workers need at least as many virtual shards, but there are {shards}"
             )));
         }
-        let own = part(&(0..shards), trial.rank(), workers);
-        self.divide(trial.seed(), epoch, rows_done, shards, own)
+        let own_shards = part(&(0..shards), trial.rank(), workers);
+        self.divide(trial.seed(), epoch, rows_done, shards, own_shards)
     }
 
-    /// All steps of an epoch for a worker that does them alone, as in a validation. Each batch is a single shard.
+    /// All steps of an epoch for a worker that works alone, as in a validation. Each batch is a single shard.
     ///
     /// The sizes of the batches differ by at most one row. A mean over batches, such as burn's `LossMetric`, would otherwise give the few
     /// rows of a short last batch as much weight as a full batch.
@@ -163,7 +164,7 @@ impl Order {
         epoch: usize,
         rows_done: usize,
         shards: usize,
-        own: Range<usize>,
+        own_shards: Range<usize>,
     ) -> Result<Vec<Batch>> {
         if self.batch_size < shards {
             return Err(Error::new(format!(
@@ -179,13 +180,14 @@ impl Order {
         let batch = |positions: Range<usize>| {
             let key = derive(key, positions.end as u64);
             let parts = self.shards_of(positions.clone(), shards).enumerate();
-            let parts = parts
-                .filter(|(index, _)| own.contains(index))
-                .map(|(index, part)| Shard {
-                    index,
-                    rows: sequence[part].to_vec(),
-                    seed: derive(key, index as u64),
-                });
+            let parts =
+                parts
+                    .filter(|(index, _)| own_shards.contains(index))
+                    .map(|(index, part)| Shard {
+                        index,
+                        rows: sequence[part].to_vec(),
+                        seed: derive(key, index as u64),
+                    });
             Batch {
                 positions,
                 shards: parts.collect(),
@@ -199,7 +201,7 @@ impl Order {
         starts.map(|start| start..self.rows.min(start.saturating_add(self.batch_size)))
     }
 
-    /// A short last batch has fewer shards instead of tiny ones, which would spoil the statistics of batch normalisation.
+    /// A short last batch has fewer shards instead of tiny shards, which would spoil the statistics of batch normalisation.
     fn shards_of(&self, step: Range<usize>, shards: usize) -> impl Iterator<Item = Range<usize>> {
         let usual_rows = (self.batch_size.min(self.rows) / shards).max(1);
         let used = step.len().div_ceil(usual_rows).min(shards);

@@ -4,9 +4,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::trial::{path_in, read_json};
+use crate::trial::{path_from_env, read_json};
 use crate::{Error, Result};
 
+/// The part of the file `BONFIRE_PARAMS` that [`configure`] reads.
 #[derive(Default, Deserialize)]
 struct Plan {
     parameters: Map<String, Value>,
@@ -30,7 +31,7 @@ struct Plan {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub fn configure<S: Serialize + DeserializeOwned>(settings: S) -> Result<S> {
-    let plan: Plan = read_json(path_in("BONFIRE_PARAMS"))?;
+    let plan: Plan = read_json(path_from_env("BONFIRE_PARAMS"))?;
     apply(settings, plan.parameters)
 }
 
@@ -48,20 +49,20 @@ fn apply<S: Serialize + DeserializeOwned>(
     let mut tree = to_tree(&settings)?;
     // This parameter also has an effect without a field: it is the seed of the trial.
     parameters.retain(|name, _| name != "seed" || tree.get(name).is_some());
-    // All at once, since a variant or an `Option` may need several of them.
+    // All at once, since a variant or an `Option` may need several parameters.
     for (name, value) in &parameters {
         let field = name.split('.').try_fold(&mut tree, make_field);
         let missing = || Error::new(format!("parameter {name}: the settings have no such field"));
         *field.ok_or_else(missing)? = value.clone();
     }
     let settings = serde_path_to_error::deserialize(tree).map_err(|error| {
-        let place = error.path().to_string().replace('[', ".").replace(']', "");
-        let names = parameters
-            .keys()
-            .filter(|name| place == "." || format!("{name}.").starts_with(&format!("{place}.")));
+        let field_path = error.path().to_string().replace('[', ".").replace(']', "");
+        let names = parameters.keys().filter(|name| {
+            field_path == "." || format!("{name}.").starts_with(&format!("{field_path}."))
+        });
         Error::new(match names.cloned().collect::<Vec<_>>().join(", ") {
             names if names.is_empty() => format!(
-                "the field {place} of the settings cannot pass through JSON: {}",
+                "the field {field_path} of the settings cannot pass through JSON: {}",
                 error.inner()
             ),
             names => format!("parameter {names}: {}", error.inner()),

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use crate::{Error, Result, Trial};
 
-/// These keys of a line are no metrics.
-const RESERVED: [&str; 5] = ["epoch", "step", "checkpoint", "shard", "bonfire"];
+/// These keys of a line are not metrics.
+const RESERVED_KEYS: [&str; 5] = ["epoch", "step", "checkpoint", "shard", "bonfire"];
 
 /// How far the training is. A value belongs to the checkpoint with the same step.
 ///
@@ -46,7 +46,7 @@ impl Trial {
         let mut shown = format!("epoch {}  step {}", at.epoch, at.step);
         for (name, value) in metrics {
             let name = name.as_ref();
-            if RESERVED.contains(&name) {
+            if RESERVED_KEYS.contains(&name) {
                 return Err(Error::new(format!(
                     "a metric cannot have the name {name}: choose another one"
                 )));
@@ -66,7 +66,7 @@ impl Trial {
         self.append(&line)
     }
 
-    /// Adds a warning to the sweep, which shows one for each topic. By hand, prints the warning.
+    /// Adds a warning to the sweep, which shows one warning for each topic. By hand, prints the warning.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use crate::Position;
 
-/// What the worker makes of `checkpoint.every` and the search.
+/// When checkpoints are due. The worker derives the schedule from `checkpoint.every` and the search.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Schedule {
     epochs: Option<u64>,

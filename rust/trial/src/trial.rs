@@ -18,11 +18,11 @@ use crate::{Error, Result};
 
 /// The default of `train.seed`, so that a run by hand equals a trial.
 const DEFAULT_SEED: u64 = 17;
-/// An order to stop reaches all workers of a trial within this time.
-const ORDER_WAIT_MAX: Duration = Duration::from_secs(60);
-const ORDER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// A stop request reaches all workers of a trial within this time.
+const STOP_REQUEST_WAIT_MAX: Duration = Duration::from_secs(60);
+const STOP_REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// This process as a part of a trial. By hand, it is the only worker, prints its metrics, saves nothing and is never stopped.
+/// This process as a part of a trial. By hand, the process is the only worker, prints the metrics, saves nothing and is never stopped.
 ///
 /// ```no_run
 /// let trial = bonfire_trial::Trial::current()?;
@@ -46,6 +46,7 @@ pub struct Trial {
     pub(crate) followed: Mutex<BTreeSet<&'static str>>,
 }
 
+/// The settings of the training in the file `BONFIRE_PARAMS`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Plan {
@@ -94,21 +95,21 @@ impl Trial {
     }
 
     fn read() -> Result<Trial> {
-        // The worker warns if nobody opens the file with the parameters, and offers a copy to those who only need the rest.
-        let plan_file = path_in("BONFIRE_PARAMS").map(|file| {
+        // The worker warns if nobody opens the file with the parameters, and offers a copy to programs that only need the rest.
+        let plan_file = path_from_env("BONFIRE_PARAMS").map(|file| {
             let copy = file.with_extension("copy");
             if copy.exists() { copy } else { file }
         });
         let plan: Plan = read_json(plan_file)?;
-        let metrics_file = path_in("BONFIRE_METRICS");
+        let metrics_file = path_from_env("BONFIRE_METRICS");
         // By hand, these variables may belong to another launcher.
         let (rank, workers) = match metrics_file {
-            Some(_) => (number_in("RANK")?, number_in("WORLD_SIZE")?),
+            Some(_) => (number_from_env("RANK")?, number_from_env("WORLD_SIZE")?),
             None => (None, None),
         };
         let workers = workers.map_or(1, NonZeroUsize::get);
-        let virtual_shards = number_in("BONFIRE_VIRTUAL_SHARDS")?.or(plan.virtual_shards());
-        let resume = path_in("BONFIRE_RESUME");
+        let virtual_shards = number_from_env("BONFIRE_VIRTUAL_SHARDS")?.or(plan.virtual_shards());
+        let resume = path_from_env("BONFIRE_RESUME");
         if !plan.parent.is_null() && resume.is_none() {
             eprintln!(
                 "warning: BONFIRE_PARAMS describes a fork, which has begun with its parent's weights: export that checkpoint, and name it in BONFIRE_RESUME"
@@ -118,13 +119,13 @@ impl Trial {
             rank: rank.unwrap_or(0),
             workers,
             virtual_shards: virtual_shards.map_or(workers, NonZeroUsize::get),
-            seed: number_in("BONFIRE_SEED")?.unwrap_or(plan.seed()),
+            seed: number_from_env("BONFIRE_SEED")?.unwrap_or(plan.seed()),
             epochs: plan.epochs.filter(|_| !plan.by_steps),
             resume,
-            stop_file: path_in("BONFIRE_STOP"),
+            stop_file: path_from_env("BONFIRE_STOP"),
             has_sigterm: OnceLock::new(),
             metrics_file,
-            saves_folder: path_in("BONFIRE_SAVES"),
+            saves_folder: path_from_env("BONFIRE_SAVES"),
             schedule: Mutex::new(plan.saves),
             followed: Mutex::default(),
         })
@@ -152,7 +153,7 @@ impl Trial {
         self.rank
     }
 
-    /// The number of processes that train together. It may be another one when the trial continues.
+    /// The number of processes that train together. The number may change when the trial continues.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;
@@ -232,7 +233,7 @@ impl Trial {
                 .has_sigterm
                 .get_or_init(catch_sigterm)
                 .load(Ordering::Relaxed)
-                || self.has_order_to_stop())
+                || self.is_stop_requested())
     }
 
     /// Ends a process that has saved because of [`Trial::should_stop`]. Unlike a return from `main`, this never counts as a completed trial.
@@ -246,8 +247,8 @@ impl Trial {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn exit_stopped(&self) -> ! {
-        // Another worker may have had its order first. Until this one has it, exit code 0 would mean that the training is complete.
-        if self.wait_for_order(ORDER_WAIT_MAX) {
+        // Another worker may have got the stop request first. Until the request arrives here, exit code 0 would mean a complete training.
+        if self.wait_for_stop_request(STOP_REQUEST_WAIT_MAX) {
             process::exit(0);
         }
         eprintln!("stopped by a SIGTERM that did not come from bonfire");
@@ -255,26 +256,26 @@ impl Trial {
     }
 
     /// Returns whether the worker has told this process to stop.
-    pub(crate) fn wait_for_order(&self, time_max: Duration) -> bool {
+    pub(crate) fn wait_for_stop_request(&self, time_max: Duration) -> bool {
         let deadline = Instant::now() + time_max;
-        while self.stop_file.is_some() && !self.has_order_to_stop() && Instant::now() < deadline {
-            thread::sleep(ORDER_CHECK_INTERVAL);
+        while self.stop_file.is_some() && !self.is_stop_requested() && Instant::now() < deadline {
+            thread::sleep(STOP_REQUEST_POLL_INTERVAL);
         }
-        self.has_order_to_stop()
+        self.is_stop_requested()
     }
 
-    pub(crate) fn has_order_to_stop(&self) -> bool {
+    pub(crate) fn is_stop_requested(&self) -> bool {
         self.stop_file.as_ref().is_some_and(|file| file.exists())
     }
 }
 
-pub(crate) fn path_in(variable: &str) -> Option<PathBuf> {
+pub(crate) fn path_from_env(variable: &str) -> Option<PathBuf> {
     env::var_os(variable)
         .filter(|value| !value.is_empty())
         .map(PathBuf::from)
 }
 
-fn number_in<N: FromStr<Err: std::error::Error>>(variable: &str) -> Result<Option<N>> {
+fn number_from_env<N: FromStr<Err: std::error::Error>>(variable: &str) -> Result<Option<N>> {
     let text = env::var(variable).ok().filter(|text| !text.is_empty());
     let parse = |text: String| {
         text.parse()

@@ -1,8 +1,8 @@
 //! The files that programs have written. An output is deleted only if the fleet has stored it, a person has said so, or a search has
 //! beaten its trial. Everything else stays on this worker.
 //!
-//! `list` finds the outputs, `choose` decides their fate, and `store` uploads them. These steps give the proofs of `permission`, which
-//! `Folder::delete` demands. `keeper` repeats the steps for what has stayed, and for what `recover` finds after a crash.
+//! `list` finds the outputs, `choose` decides their fate, and `store` uploads them. These steps give the proofs in `permission` that
+//! `Folder::delete` demands. `keeper` repeats the steps for files that have stayed, and for files that `recover` finds after a crash.
 
 mod calls;
 mod choose;
@@ -43,37 +43,37 @@ use super::blobs::fetcher::{BlobFetcher, FetchError};
 use crate::config::WorkerConfig;
 
 /// Other members that work in a folder are ended within this time, unless their worker hangs.
-const GUEST_WAIT_MAX: Duration = Duration::from_secs(60);
-const GUEST_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// A delivery is refused if the coordinator is just deleting an equal blob, and an upload if another member still writes the file.
-const TRIES: u32 = 3;
+const OTHER_MEMBERS_WAIT_MAX: Duration = Duration::from_secs(60);
+const OTHER_MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A delivery is refused if the coordinator is deleting an equal blob. An upload is refused if another member still writes the file.
+const STORE_TRIES_MAX: u32 = 3;
 
-/// Cheap to clone.
+/// Stores the outputs of programs in the fleet, and manages the outputs that stay in one data folder. Cheap to clone.
 #[derive(Clone)]
 pub struct Outputs {
     pub fetcher: BlobFetcher,
-    /// The worker's data folder, and the name of its machine.
-    data: PathBuf,
+    data_folder: PathBuf,
+    /// The name of the worker's machine.
     machine: String,
     is_temporary: bool,
     /// See [`Record::fleet`].
     fleet: String,
     /// See [`Record::seal`].
     seal_key: Digest,
-    is_of_account: bool,
-    last_filler: full_disk::LastFiller,
-    tries: Arc<Mutex<keeper::Tries>>,
+    belongs_to_account: bool,
+    last_full_disk: full_disk::LastFiller,
+    last_tries: Arc<Mutex<keeper::Tries>>,
     is_storing: Arc<AtomicBool>,
     deletions: TaskTracker,
 }
 
-/// The folder of a running attempt. Dropping it deletes nothing, and lets the trial's next attempt have the path.
+/// The folder of a running attempt. Dropping this value deletes nothing, and frees the path for the trial's next attempt.
 pub struct TrialFolder {
     pub folder: Folder,
     pub lock: Option<OwnedMutexGuard<()>>,
 }
 
-/// What the end of an attempt says about its outputs.
+/// The result of storing an attempt's outputs, which the worker reports with the attempt's end.
 #[derive(Default)]
 pub struct Report {
     /// Lines for the trial's log.
@@ -81,7 +81,7 @@ pub struct Report {
     /// Notes that no delivery could bring to the coordinator.
     pub undelivered: Vec<String>,
     /// Set if the program has failed on a full disk.
-    pub filler: Option<Filler>,
+    pub full_disk_cause: Option<Filler>,
     has_failed: bool,
 }
 
@@ -90,28 +90,28 @@ impl Outputs {
     pub fn new(config: &WorkerConfig, spool: &Path, fetcher: BlobFetcher) -> Outputs {
         Outputs {
             fetcher,
-            data: spool.parent().unwrap_or(spool).to_owned(),
+            data_folder: spool.parent().unwrap_or(spool).to_owned(),
             machine: machine::host_name()
                 .or(config.name.clone())
                 .unwrap_or_default(),
             is_temporary: config.idle.is_some(),
             fleet: Digest::of(format!("outputs {}", config.token.expose()).as_bytes()).hex(),
-            last_filler: Default::default(),
+            last_full_disk: Default::default(),
             seal_key: Digest::of(format!("seals {}", config.token.expose()).as_bytes()),
-            is_of_account: false,
-            tries: Arc::default(),
+            belongs_to_account: false,
+            last_tries: Arc::default(),
             is_storing: Arc::default(),
             deletions: TaskTracker::new(),
         }
     }
 
-    /// The same for the data folder of an account.
-    pub fn of_account(&self, data: PathBuf, fetcher: BlobFetcher) -> Outputs {
+    /// A copy that manages the data folder of an account.
+    pub fn of_account(&self, data_folder: PathBuf, fetcher: BlobFetcher) -> Outputs {
         Outputs {
-            data,
+            data_folder,
             fetcher,
-            is_of_account: true,
-            tries: Arc::default(),
+            belongs_to_account: true,
+            last_tries: Arc::default(),
             is_storing: Arc::default(),
             ..self.clone()
         }
@@ -119,7 +119,7 @@ impl Outputs {
 
     fn seal(&self, Writer { id, trial, .. }: &Writer) -> Option<String> {
         let text = serde_json::json!([id, trial]).to_string();
-        self.is_of_account
+        self.belongs_to_account
             .then(|| blake3::keyed_hash(&self.seal_key.0, text.as_bytes()).to_string())
     }
 
@@ -147,55 +147,59 @@ impl Outputs {
     /// Stores the outputs of a program that has ended, and frees the path of its folder.
     ///
     /// - `error`: how the program has failed, if it has.
-    /// - `acknowledged`: fires when the coordinator has the attempt's events. Its terms depend on the values and checkpoints in them.
+    /// - `acknowledged`: fires when the coordinator has the attempt's events. The policy depends on their values and checkpoints.
     pub async fn end(
         self,
-        own: TrialFolder,
+        trial_folder: TrialFolder,
         error: Option<String>,
         acknowledged: oneshot::Receiver<()>,
     ) -> Report {
-        let TrialFolder { mut folder, lock } = own;
-        let mut seen = folder.clone();
-        let last_filler = self.last_filler.clone();
-        let look = move || {
-            let filler = error.and_then(|error| last_filler.find(&seen, &error));
-            let is_empty = packed_checkpoints(&seen.spool).is_empty()
-                && seen.rank_parts().is_empty()
-                && seen.list().is_empty();
+        let TrialFolder { mut folder, lock } = trial_folder;
+        let mut scanned = folder.clone();
+        let last_full_disk = self.last_full_disk.clone();
+        let scan = move || {
+            let full_disk_cause =
+                error.and_then(|error| last_full_disk.find_cause(&scanned, &error));
+            let is_empty = packed_checkpoints(&scanned.spool).is_empty()
+                && scanned.rank_parts().is_empty()
+                && scanned.list().is_empty();
             if !is_empty {
                 // After a crash during the upload, the user is then told that the program had finished. The earlier record is safe, too.
-                seen.record.is_cut_short = true;
-                let _ = seen.write_record();
+                scanned.record.is_cut_short = true;
+                let _ = scanned.write_record();
             }
-            (filler, is_empty)
+            (full_disk_cause, is_empty)
         };
-        let (filler, is_empty) = blocking(look).await;
+        let (full_disk_cause, is_empty) = blocking(scan).await;
         let (permits, report) = if is_empty || acknowledged.await.is_err() {
             (Permits::none(), Report::default())
         } else {
-            self.settle(&mut folder).await
+            self.store_folder(&mut folder).await
         };
-        // Guests may only be told to end after this attempt's end is reported, so that report cannot wait for them.
-        let has_guests = folder.has_guests();
+        // The other members may not be told to end until this attempt's end is reported, so the report cannot wait for them.
+        let has_other_members = folder.has_other_members();
         let (moved, has_moved) = oneshot::channel::<()>();
         self.deletions.spawn_blocking(move || {
             let since = Instant::now();
-            while folder.has_guests() && since.elapsed() < GUEST_WAIT_MAX {
-                std::thread::sleep(GUEST_CHECK_INTERVAL);
+            while folder.has_other_members() && since.elapsed() < OTHER_MEMBERS_WAIT_MAX {
+                std::thread::sleep(OTHER_MEMBERS_POLL_INTERVAL);
             }
             let trash = delete(&folder, &permits);
             drop((lock, moved));
             folder::empty_trash(trash);
         });
-        if !has_guests && !is_empty {
+        if !has_other_members && !is_empty {
             // Afterwards, the files that stay are where the notes say.
             let _ = has_moved.await;
         }
-        Report { filler, ..report }
+        Report {
+            full_disk_cause,
+            ..report
+        }
     }
 
-    /// Stores what the fleet takes. Returns what may be deleted.
-    async fn settle(&self, folder: &mut Folder) -> (Permits, Report) {
+    /// Stores the files that the fleet accepts. Returns which files may be deleted.
+    async fn store_folder(&self, folder: &mut Folder) -> (Permits, Report) {
         let Some(writer) = folder
             .record
             .writer
@@ -204,17 +208,17 @@ impl Outputs {
         else {
             return (Permits::none(), Report::default());
         };
-        let mut storing = Storing {
+        let mut job = Storing {
             outputs: self,
             folder,
             writer,
             permits: Permits::none(),
             messages: Vec::new(),
         };
-        let mut result = self.try_to_store(&mut storing).await;
-        for _ in 1..TRIES {
+        let mut result = self.try_to_store(&mut job).await;
+        for _ in 1..STORE_TRIES_MAX {
             if result.is_err() {
-                result = self.try_to_store(&mut storing).await;
+                result = self.try_to_store(&mut job).await;
             }
         }
         let mut report = Report::default();
@@ -225,42 +229,42 @@ impl Outputs {
                 }
                 error => format!("the worker tries again after this error: {error}"),
             };
-            let left = storing
+            let left = job
                 .undecided()
                 .await
                 .into_iter()
                 .map(|file| (file, reason.clone()))
                 .collect();
             let delivery = Delivery {
-                left: storing.notes_on(&left),
-                ..Delivery::new(storing.writer.clone())
+                left: job.notes_on(&left),
+                ..Delivery::new(job.writer.clone())
             };
             if calls::deliver(&self.fetcher, &delivery).await.is_err() {
                 report.undelivered.clone_from(&delivery.left);
             }
-            storing.messages = delivery.left;
+            job.messages = delivery.left;
             report.has_failed = true;
         }
         (
-            storing.permits,
+            job.permits,
             Report {
-                messages: storing.messages,
+                messages: job.messages,
                 ..report
             },
         )
     }
 
-    async fn try_to_store(&self, storing: &mut Storing<'_>) -> Result<(), FetchError> {
-        let terms = calls::ask_terms(&self.fetcher, &storing.writer, 0).await?;
-        let deleted = Permission::by_deletion(storing.folder.record.fleet == self.fleet);
-        match (terms.standing.clone(), deleted) {
-            (Standing::Known(facts), _) => storing.store(terms, &facts).await?,
+    async fn try_to_store(&self, job: &mut Storing<'_>) -> Result<(), FetchError> {
+        let policy = calls::request_policy(&self.fetcher, &job.writer, 0).await?;
+        let deleted = Permission::by_deletion(job.folder.record.fleet == self.fleet);
+        match (policy.standing.clone(), deleted) {
+            (Standing::Known(facts), _) => job.store(policy, &facts).await?,
             (Standing::SweepDeleted, Some(permission)) => {
-                storing.permits = Permits::Everything(permission)
+                job.permits = Permits::Everything(permission)
             }
             // This fleet has none of the attempt's checkpoints.
             (Standing::SweepDeleted | Standing::Unknown, _) => {
-                storing.folder.record.is_cut_short = true
+                job.folder.record.is_cut_short = true
             }
         }
         Ok(())
@@ -276,14 +280,14 @@ impl TrialFolder {
                 .parent()
                 .map(std::fs::create_dir_all)
                 .transpose()?;
-            recover::make_way(&self.folder.trial)?;
+            recover::set_aside_leftovers(&self.folder.trial)?;
             self.folder.write_record().map(|()| self)
         })
         .await
     }
 }
 
-/// [`Folder::delete`], with its error in the log. The trial's next attempt or the worker's next start tries again.
+/// Calls [`Folder::delete`], and logs any error. The trial's next attempt or the worker's next start tries again.
 fn delete(folder: &Folder, permits: &Permits) -> Vec<PathBuf> {
     folder.delete(permits).unwrap_or_else(|error| {
         tracing::warn!(path = %folder.trial.display(), %error, "cannot move the files of a trial; they stay where they are");
@@ -291,7 +295,7 @@ fn delete(folder: &Folder, permits: &Permits) -> Vec<PathBuf> {
     })
 }
 
-/// Shows whether a later worker has the same values. It is too short to confirm a guess of a secret.
+/// Shows whether a later worker has the same secret values. The digest is too short to confirm a guess of a secret.
 fn digest_of_secrets(names: &[String]) -> String {
     Digest::of(secrets_of(names).join("\n").as_bytes()).hex()[..6].to_owned()
 }

@@ -1,4 +1,4 @@
-//! Running statistics, as of `BatchNorm`. Each virtual shard begins with the same ones, and their changes are averaged.
+//! Running statistics, as in `BatchNorm`. Each virtual shard begins with the same statistics, and the shards' changes are averaged.
 //!
 //! burn shares the statistics between the clones of a module. So mapping a clone changes the statistics of the original, and nothing else.
 
@@ -14,22 +14,25 @@ use super::{read, tensor_like};
 pub(super) struct Statistics(Vec<(ParamId, Vec<f32>)>);
 
 /// burn holds the update of a pass back until the next pass, so a record would lack it. Making a module for validation applies the update.
-pub(super) fn settle(model: &impl Module) {
+pub(super) fn apply_pending_update(model: &impl Module) {
     model.valid();
 }
 
 impl Statistics {
-    /// To a visitor, statistics look like frozen weights. So this gives both other shapes in a clone, and sees which have changed in the
-    /// next clone. Frozen weights, which may be large, are not read.
+    /// To a visitor, statistics look like frozen weights. So this function reshapes both kinds in a clone, and sees which tensors have
+    /// changed in the next clone. Frozen weights, which may be large, are not read.
     pub fn of(model: &impl Module) -> Statistics {
-        struct Mark(TensorContainer<ParamId>);
-        impl ModuleMapper for Mark {
+        /// Gives each untrained tensor another shape, and keeps the original.
+        struct ShapeMarker {
+            originals: TensorContainer<ParamId>,
+        }
+        impl ModuleMapper for ShapeMarker {
             fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
                 // A layer that occurs twice is already marked.
-                if param.is_require_grad() || self.0.get::<Tensor<D>>(&param.id).is_some() {
+                if param.is_require_grad() || self.originals.get::<Tensor<D>>(&param.id).is_some() {
                     return param;
                 }
-                self.0.register(param.id, param.val());
+                self.originals.register(param.id, param.val());
                 let shape = [if param.lazy_shape().num_elements() == 1 {
                     2
                 } else {
@@ -38,36 +41,49 @@ impl Statistics {
                 param.map(|old| Tensor::empty(shape, (&old.device(), DType::F32)))
             }
         }
-        struct Restore(TensorContainer<ParamId>, Statistics);
-        impl ModuleMapper for Restore {
+        /// Restores and collects the tensors whose shape has changed.
+        struct StatisticsRestorer {
+            originals: TensorContainer<ParamId>,
+            statistics: Statistics,
+        }
+        impl ModuleMapper for StatisticsRestorer {
             fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
-                let old = self.0.remove::<Tensor<D>>(&param.id);
+                let old = self.originals.remove::<Tensor<D>>(&param.id);
                 let Some(old) = old.filter(|old| old.shape() != param.lazy_shape()) else {
                     return param;
                 };
-                self.1.0.push((param.id, read(old.clone())));
+                self.statistics.0.push((param.id, read(old.clone())));
                 param.map(|_| old)
             }
         }
-        settle(model);
-        let mut mark = Mark(TensorContainer::new());
+        apply_pending_update(model);
+        let mut mark = ShapeMarker {
+            originals: TensorContainer::new(),
+        };
         model.clone().map(&mut mark);
-        let mut restore = Restore(mark.0, Statistics(Vec::new()));
+        let mut restore = StatisticsRestorer {
+            originals: mark.originals,
+            statistics: Statistics(Vec::new()),
+        };
         model.clone().map(&mut restore);
-        restore.1
+        restore.statistics
     }
 
     pub fn length(&self) -> usize {
         self.0.iter().map(|(_, values)| values.len()).sum()
     }
 
-    /// Appends what a pass has changed to `changes`, and undoes that.
+    /// Appends what a pass has changed to `changes`, and restores the model's statistics.
     pub fn take_changes(&self, model: &impl Module, changes: &mut Vec<f32>) {
-        struct Subtract<'a>(HashMap<ParamId, &'a [f32]>, &'a mut Vec<f32>);
-        impl ModuleVisitor for Subtract<'_> {
+        /// Collects the differences between the current and the old statistics.
+        struct ChangeCollector<'a> {
+            old_values: HashMap<ParamId, &'a [f32]>,
+            changes: &'a mut Vec<f32>,
+        }
+        impl ModuleVisitor for ChangeCollector<'_> {
             fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
-                if let Some(old) = self.0.remove(&param.id) {
-                    self.1.extend(
+                if let Some(old) = self.old_values.remove(&param.id) {
+                    self.changes.extend(
                         read(param.val())
                             .iter()
                             .zip(old)
@@ -76,8 +92,11 @@ impl Statistics {
                 }
             }
         }
-        settle(model);
-        model.visit(&mut Subtract(self.by_id(), changes));
+        apply_pending_update(model);
+        model.visit(&mut ChangeCollector {
+            old_values: self.by_id(),
+            changes,
+        });
         self.write(model);
     }
 
@@ -90,8 +109,9 @@ impl Statistics {
     }
 
     fn write(&self, model: &impl Module) {
-        struct Replace<'a>(HashMap<ParamId, &'a [f32]>);
-        impl ModuleMapper for Replace<'_> {
+        /// Overwrites a model's statistics with these values.
+        struct StatisticsWriter<'a>(HashMap<ParamId, &'a [f32]>);
+        impl ModuleMapper for StatisticsWriter<'_> {
             fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
                 match self.0.get(&param.id) {
                     Some(values) => param.map(|old| tensor_like(&old, values)),
@@ -99,7 +119,7 @@ impl Statistics {
                 }
             }
         }
-        model.clone().map(&mut Replace(self.by_id()));
+        model.clone().map(&mut StatisticsWriter(self.by_id()));
     }
 
     fn by_id(&self) -> HashMap<ParamId, &[f32]> {

@@ -19,15 +19,17 @@ use serde::{Deserialize, Serialize};
 use super::metrics::History;
 
 const FORMAT: u32 = 1;
-const MODEL: &str = "model.bpk";
-const OPTIMIZER: &str = "optimizer.bpk";
-const STATE: &str = "state.json";
+const MODEL_FILE: &str = "model.bpk";
+const OPTIMIZER_FILE: &str = "optimizer.bpk";
+const STATE_FILE: &str = "state.json";
 
+/// Any error from reading or writing a checkpoint.
 type Failure = Box<dyn std::error::Error>;
 
+/// How far a training is, and the settings with which the training has run. Each checkpoint has a copy.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct State {
-    /// All random numbers follow from this and from the position.
+    /// All random numbers follow from this seed and from the position.
     pub seed: u64,
     pub virtual_shards: usize,
     /// Tells the builds of a program apart.
@@ -36,7 +38,7 @@ pub struct State {
     pub rows: Option<(usize, Option<u64>)>,
     /// Epochs that are trained and validated.
     pub epochs: usize,
-    /// Of the next epoch.
+    /// The rows and batches that are done in the next epoch.
     pub rows_done: usize,
     pub batches_done: usize,
     /// Whether the training has continued within that epoch, so that burn's metrics have missed the earlier rows.
@@ -45,6 +47,7 @@ pub struct State {
     pub step: u64,
 }
 
+/// The content of a checkpoint's `state.json`.
 #[derive(Serialize, Deserialize)]
 struct Saved {
     format: u32,
@@ -61,11 +64,12 @@ pub fn write<M: LearnerModel>(
     metrics: History,
     store: &EventStoreClient,
 ) -> Result<(), Failure> {
-    // A Learner shows its optimiser only to this type. Dropping it waits for its threads.
+    // A Learner shows its optimiser only to this type. Dropping the checkpointer waits for its threads.
     let errors = Interrupter::new();
     LearningCheckpointer::new(
-        AsyncCheckpointer::new(Target(Some(folder.join(MODEL)))).with_interrupter(errors.clone()),
-        AsyncCheckpointer::new(Target(Some(folder.join(OPTIMIZER))))
+        AsyncCheckpointer::new(Target(Some(folder.join(MODEL_FILE))))
+            .with_interrupter(errors.clone()),
+        AsyncCheckpointer::new(Target(Some(folder.join(OPTIMIZER_FILE))))
             .with_interrupter(errors.clone()),
         AsyncCheckpointer::new(Target(None)),
         Box::new(KeepLastNCheckpoints::new(1)),
@@ -80,14 +84,17 @@ pub fn write<M: LearnerModel>(
         metrics,
         param_ids: param_ids(learner),
     };
-    Ok(fs::write(folder.join(STATE), serde_json::to_vec(&saved)?)?)
+    Ok(fs::write(
+        folder.join(STATE_FILE),
+        serde_json::to_vec(&saved)?,
+    )?)
 }
 
 pub fn read<M: LearnerModel>(
     folder: &Path,
     learner: &mut Learner<M>,
 ) -> Result<(State, History), Failure> {
-    let saved: Saved = serde_json::from_slice(&fs::read(folder.join(STATE))?)?;
+    let saved: Saved = serde_json::from_slice(&fs::read(folder.join(STATE_FILE))?)?;
     if saved.format != FORMAT {
         return Err(format!(
             "it has format {}: upgrade the crate bonfire-burn",
@@ -101,14 +108,14 @@ pub fn read<M: LearnerModel>(
         .zip(param_ids(learner))
         .collect();
     learner.load_model(ModuleRecord::from_bytes(with_ids(
-        &folder.join(MODEL),
+        &folder.join(MODEL_FILE),
         &ids,
     )?)?);
     learner.load_optim(OptimizerRecord::from_bytes(with_ids(
-        &folder.join(OPTIMIZER),
+        &folder.join(OPTIMIZER_FILE),
         &ids,
     )?)?);
-    // The record of a schedule may have the learning rate itself, which a fork would then keep in place of its new one.
+    // The record of a schedule may have the learning rate itself, which a fork would then keep instead of the new rate.
     for _ in 0..saved.state.step {
         learner.lr_step();
     }

@@ -10,17 +10,18 @@ use burn::train::metric::{MetricDefinition, MetricId, NumericEntry};
 /// Only this logger has a value for this name.
 const PROBE: &str = "bonfire probe";
 
-/// By epoch, and by a name such as `valid.loss`. The values are texts, because JSON has no NaN.
+/// The values of the metrics by epoch, and by a name such as `valid.loss`. The values are texts, because JSON has no NaN.
 pub type History = BTreeMap<usize, BTreeMap<String, String>>;
 
-/// Shared with burn's thread for loggers.
+/// A metric logger that keeps the values in memory. The training loop shares the logger with burn's thread for loggers.
 #[derive(Clone, Default)]
 pub struct Metrics(Arc<Mutex<Values>>);
 
+/// The metrics that the logger has received.
 #[derive(Default)]
 pub struct Values {
     pub history: History,
-    /// Those of the last batch, or at the end of a split those of the whole split.
+    /// The values of the last batch or, at the end of a split, of the whole split.
     pub latest: BTreeMap<String, f64>,
     /// Whether somebody has asked for a metric of the training rows.
     pub is_train_read: bool,
@@ -41,7 +42,7 @@ impl Metrics {
     }
 }
 
-/// Waits until the loggers have all that was sent to the store. Returns whether ours is the one that answers questions: the first one does.
+/// Waits until the loggers have all that was sent to the store. Returns whether our logger answers queries: only the first logger does.
 pub fn probe(store: &EventStoreClient) -> bool {
     store
         .find_metric(PROBE, 1, Aggregate::Mean, &Split::Valid)

@@ -1,4 +1,4 @@
-//! The renderer of a trial. Without a terminal, burn's own one prints a line for each batch, and no metrics.
+//! The renderer of a trial. Without a terminal, burn's own renderer prints a line for each batch, and no metrics.
 
 use burn::train::LearnerSummary;
 use burn::train::logger::{EvaluationProgressLogger, TrainingProgressLogger};
@@ -15,7 +15,7 @@ impl MetricsRendererTraining for Quiet {
     fn update_train(&mut self, _: MetricState) {}
     fn update_valid(&mut self, _: MetricState) {}
 
-    /// A trial writes no files of metrics, so a summary would be that of an earlier run by hand.
+    /// A trial writes no files of metrics, so a summary would describe an earlier run by hand.
     fn on_train_end(
         &mut self,
         _: Option<LearnerSummary>,

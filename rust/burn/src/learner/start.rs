@@ -1,4 +1,4 @@
-//! Brings all workers to the same state, from a checkpoint or from the beginning, and checks that they have the same rows.
+//! Brings all workers to the same state, from a checkpoint or from the beginning, and checks that the workers have the same rows.
 
 use std::fs::File;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -12,7 +12,7 @@ use burn::train::{Learner, LearnerModel, TrainingComponents};
 use super::checkpoint::{self, State};
 use super::metrics::{self, Metrics};
 use super::training::Training;
-use crate::loader::draw;
+use crate::loader::draw_random_bits;
 
 impl<'a, M: LearnerModel> Training<'a, M> {
     pub fn start(
@@ -72,7 +72,8 @@ impl<'a, M: LearnerModel> Training<'a, M> {
 
     fn initialize(&mut self) -> Result<()> {
         // The drawn number stands for the seed that the program has given its device.
-        let [seed] = self.of_first_worker([draw(&self.device) ^ self.trial.seed()])?;
+        let [seed] =
+            self.broadcast_numbers([draw_random_bits(&self.device) ^ self.trial.seed()])?;
         self.device.seed(seed);
         let model = crate::synchronize(self.learner.model(), &mut self.group)?;
         self.learner.load_model(model.into_record());
@@ -116,10 +117,10 @@ impl<'a, M: LearnerModel> Training<'a, M> {
         Ok(())
     }
 
-    /// Workers with different orders would train some rows twice, and others never.
+    /// Workers with different orders would train some rows twice, and other rows never.
     pub fn check_rows(&mut self, rows: usize, shuffle: Option<u64>) -> Result<()> {
         let own = [rows as u64, shuffle.unwrap_or(0)];
-        let first = self.of_first_worker(own)?;
+        let first = self.broadcast_numbers(own)?;
         if first != own {
             return Err(Error::new(format!(
                 "this worker shuffles {} rows with the seed {}, but the first one {} rows with {}: give all workers the same dataset, and a fixed seed",
@@ -138,7 +139,7 @@ impl<'a, M: LearnerModel> Training<'a, M> {
         Ok(())
     }
 
-    fn of_first_worker<const N: usize>(&mut self, mut numbers: [u64; N]) -> Result<[u64; N]> {
+    fn broadcast_numbers<const N: usize>(&mut self, mut numbers: [u64; N]) -> Result<[u64; N]> {
         for number in &mut numbers {
             let mut bytes = number.to_le_bytes().map(f32::from);
             self.group.broadcast(&mut bytes)?;

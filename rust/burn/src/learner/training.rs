@@ -23,13 +23,15 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// A stopped program has 50 seconds. A validation that goes on for this long is given up, so that the trained epoch can be saved.
 const VALIDATION_GRACE: Duration = Duration::from_secs(10);
 
+/// Why the training loop has ended.
 #[derive(Clone, Copy)]
 pub enum End {
     Complete,
-    /// It has saved, and can continue.
+    /// The training has saved a checkpoint, and can continue.
     Stopped,
 }
 
+/// One worker's training loop, which trains, validates, reports metrics and saves checkpoints.
 pub struct Training<'a, M: LearnerModel> {
     pub trial: &'static Trial,
     pub components: &'a mut TrainingComponents<M>,
@@ -50,7 +52,7 @@ impl<M: LearnerModel> Training<'_, M> {
         if rows == 0 {
             return Err(Error::new("the dataset for training is empty"));
         }
-        // Early stopping has no record, so it is told the finished epochs again.
+        // Early stopping has no record, so the finished epochs are replayed.
         let mut has_converged = false;
         for epoch in self.components.checkpoint.unwrap_or(0) + 1..=self.state.epochs {
             has_converged = self.has_converged(epoch)?;
@@ -74,7 +76,7 @@ impl<M: LearnerModel> Training<'_, M> {
         }
     }
 
-    /// All workers must end after the same step. Only the first one knows whether an epoch is validated.
+    /// All workers must end after the same step. Only the first worker knows whether an epoch is validated.
     fn agree_on_end(&mut self, has_converged: bool) -> Result<Option<End>> {
         let interrupter = &self.components.interrupter;
         if let Some(error) = interrupter.error() {
@@ -100,11 +102,11 @@ impl<M: LearnerModel> Training<'_, M> {
             rows_done: Some(self.state.rows_done),
             seed: self.state.seed,
         };
-        let (mut inputs, answer) = loader::request(&**loader, request);
-        let answer = answer.ok_or_else(|| {
+        let (mut inputs, response) = loader::request(&**loader, request);
+        let response = response.ok_or_else(|| {
             Error::new("the loader for training cannot continue within an epoch: build it with bonfire_burn::DataLoaderBuilder")
         })?;
-        let batches = answer.batches?;
+        let batches = response.batches?;
         // A loader of the user's may wrap ours, together with others.
         if batches
             .last()
@@ -114,7 +116,7 @@ impl<M: LearnerModel> Training<'_, M> {
                 "the loader for training combines several loaders: combine their datasets instead",
             ));
         }
-        self.check_rows(rows, answer.shuffle)?;
+        self.check_rows(rows, response.shuffle)?;
         // The checkpoint is from a validation that was given up.
         if batches.is_empty() {
             return Ok(None);
@@ -143,7 +145,7 @@ impl<M: LearnerModel> Training<'_, M> {
         Ok(end)
     }
 
-    /// One update of the weights. With gradient accumulation, it has several batches.
+    /// One update of the weights. With gradient accumulation, a step has several batches.
     fn train_step(
         &mut self,
         batches: &[Batch],
@@ -278,8 +280,8 @@ impl<M: LearnerModel> Training<'_, M> {
             ..
         } = self.state;
         let rows = self.state.rows.map_or(1, |(rows, _)| rows);
-        // The fleet keeps only the first checkpoint of a step, and the one with the epoch's value must count. So the last step and the last
-        // row of an epoch count only after the validation.
+        // The fleet keeps only the first checkpoint of a step, and the checkpoint with the epoch's value must count. So the last step and
+        // the last row of an epoch count only after the validation.
         let awaits_validation = rows_done >= rows;
         Position {
             epoch: epochs as f64 + rows_done.min(rows - 1) as f64 / rows as f64,

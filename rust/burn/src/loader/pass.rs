@@ -11,21 +11,24 @@ use burn::data::dataset::DatasetError;
 use burn::tensor::{Device, Distribution, Tensor};
 
 /// Shards that each thread loads ahead.
-const AHEAD: usize = 2;
+const PREFETCH_SHARDS: usize = 2;
 
+/// The model's input for one shard, or the dataset's error.
 type Loaded<O> = Result<O, DatasetError>;
+/// Reads rows from the dataset, and batches them on a device.
 type Load<O> = Arc<dyn Fn(Vec<usize>, &Device) -> Loaded<O> + Send + Sync>;
+/// The rows that a thread must load, and the channel for the result.
 type Job<O> = (Vec<usize>, Sender<Loaded<O>>);
 
-/// What lasts from one epoch to the next.
+/// Loads shards, directly or on threads. Lasts from one epoch to the next.
 pub(super) struct Source<O> {
     load: Load<O>,
     device: Device,
     threads: usize,
-    /// One for each thread. The threads last, because burn keeps a GPU stream for each thread that it has ever seen.
+    /// One queue for each thread. The threads are reused, because burn keeps a GPU stream for each thread that it has ever seen.
     queues: OnceLock<Vec<Sender<Job<O>>>>,
     /// Whether loading takes random numbers from burn's generator, which all threads share with the model.
-    draws: OnceLock<bool>,
+    uses_generator: OnceLock<bool>,
 }
 
 impl<O: Send + 'static> Source<O> {
@@ -35,7 +38,7 @@ impl<O: Send + 'static> Source<O> {
             device,
             threads,
             queues: OnceLock::new(),
-            draws: OnceLock::new(),
+            uses_generator: OnceLock::new(),
         }
     }
 
@@ -52,36 +55,37 @@ impl<O: Send + 'static> Source<O> {
         queue
     }
 
-    /// Loads with a seed that only depends on the shard. The first call finds out whether that is necessary.
+    /// Loads with a seed that only depends on the shard. The first call finds out whether seeding is necessary.
     fn load_seeded(&self, shard: Shard) -> Loaded<O> {
-        // The pass over the model has the seed itself, and must get other numbers.
+        // The pass over the model uses the shard's seed unchanged, and must get different numbers.
         let seed = !shard.seed;
         self.device.seed(seed);
         let loaded = (self.load)(shard.rows, &self.device);
-        self.draws.get_or_init(|| {
-            let after_loading = draw(&self.device);
+        self.uses_generator.get_or_init(|| {
+            let after_loading = draw_random_bits(&self.device);
             self.device.seed(seed);
-            let draws = draw(&self.device) != after_loading;
-            if draws && self.threads > 0 {
+            let uses_generator = draw_random_bits(&self.device) != after_loading;
+            if uses_generator && self.threads > 0 {
                 eprintln!("the dataset or the batcher draws random tensors, so the loader uses no threads, which would draw in any order");
             }
-            draws
+            uses_generator
         });
         loaded
     }
 }
 
 /// The next random bits of a device's generator, whose state cannot be read.
-pub(crate) fn draw(device: &Device) -> u64 {
+pub(crate) fn draw_random_bits(device: &Device) -> u64 {
     let numbers = Tensor::<1>::random([4], Distribution::Default, device).into_data();
     numbers.iter::<f32>().fold(0, |bits: u64, number| {
         bits.rotate_left(16) ^ u64::from(number.to_bits())
     })
 }
 
+/// One pass over a dataset, which yields the model's input for each shard.
 pub(super) struct Pass<'a, O> {
     source: &'a Source<O>,
-    /// Whether the caller sets burn's generator before each use, so that this may set it, too.
+    /// Whether the caller seeds burn's generator before each use, so that this iterator may seed the generator, too.
     may_seed: bool,
     error: Option<Error>,
     /// Here and below, each shard comes with the end of its batch.
@@ -122,24 +126,24 @@ impl<'a, O: Send + 'static> Pass<'a, O> {
         let queues = source
             .queues
             .get_or_init(|| (0..source.threads).map(|_| source.start_thread()).collect());
-        for (shard, end) in self
+        for (shard, batch_end) in self
             .waiting
             .by_ref()
-            .take(AHEAD * queues.len() - self.loading.len())
+            .take(PREFETCH_SHARDS * queues.len() - self.loading.len())
         {
             let (sender, result) = mpsc::channel();
             // If the thread has panicked, the result never comes, which is reported below.
             let _ = queues[self.jobs % queues.len()].send((shard.rows, sender));
-            self.loading.push_back((result, end));
+            self.loading.push_back((result, batch_end));
             self.jobs += 1;
         }
-        let (result, end) = self.loading.pop_front()?;
+        let (result, batch_end) = self.loading.pop_front()?;
         let panicked = |_| {
             Err(DatasetError::new(Error::new(
                 "the dataset or the batcher has panicked",
             )))
         };
-        Some((result.recv().unwrap_or_else(panicked), end))
+        Some((result.recv().unwrap_or_else(panicked), batch_end))
     }
 }
 
@@ -151,18 +155,18 @@ impl<O: Send + 'static> Iterator for Pass<'_, O> {
             return Some(Err(DatasetError::new(error)));
         }
         let source = self.source;
-        let (loaded, end) = if self.may_seed && source.draws.get() != Some(&false) {
+        let (loaded, batch_end) = if self.may_seed && source.uses_generator.get() != Some(&false) {
             self.waiting
                 .next()
-                .map(|(shard, end)| (source.load_seeded(shard), end))?
+                .map(|(shard, batch_end)| (source.load_seeded(shard), batch_end))?
         } else if source.threads == 0 {
             self.waiting
                 .next()
-                .map(|(shard, end)| ((source.load)(shard.rows, &source.device), end))?
+                .map(|(shard, batch_end)| ((source.load)(shard.rows, &source.device), batch_end))?
         } else {
             self.next_from_threads()?
         };
-        self.progress.items_processed = end;
+        self.progress.items_processed = batch_end;
         Some(loaded)
     }
 }

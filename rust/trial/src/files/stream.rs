@@ -14,6 +14,14 @@ const RANGES_MAX: usize = 1 << 16;
 /// Enough for the threads of a loader.
 const CONNECTIONS_MAX: usize = 256;
 
+/// A file to read. Both ranges are positions among the bytes of all files.
+pub struct FileRequest {
+    pub bytes: Range<u64>,
+    /// The piece that the worker downloads for the file.
+    pub piece: Range<u64>,
+}
+
+/// An HTTP client that lists and reads the files of a streamed dataset through the worker.
 pub struct Stream {
     address: String,
     agent: Agent,
@@ -34,7 +42,7 @@ impl Stream {
 
     pub fn list(&self, prefix: &str) -> Result<Vec<Entry>> {
         let request = || self.agent.get(format!("{}/index", self.address)).call();
-        ask(request, |index| {
+        send_request(request, |index| {
             let count = read_number(index)?;
             let sizes: Vec<u64> = (0..count)
                 .map(|_| read_number(index))
@@ -55,13 +63,12 @@ impl Stream {
         })
     }
 
-    /// `wanted`: each range with the piece that the worker downloads for it.
-    pub fn read(&self, wanted: &[[Range<u64>; 2]]) -> Result<Vec<Vec<u8>>> {
+    pub fn read(&self, wanted: &[FileRequest]) -> Result<Vec<Vec<u8>>> {
         let mut contents = Vec::with_capacity(wanted.len());
         for wanted in wanted.chunks(RANGES_MAX) {
             let numbers = wanted
                 .iter()
-                .flatten()
+                .flat_map(|file| [&file.bytes, &file.piece])
                 .flat_map(|range| [range.start, range.end - range.start]);
             let body: Vec<_> = numbers.flat_map(u64::to_le_bytes).collect();
             let request = || {
@@ -69,13 +76,13 @@ impl Stream {
                     .post(format!("{}/read", self.address))
                     .send(&body[..])
             };
-            ask(request, |answer| {
-                for [range, _] in wanted {
-                    let mut content = vec![0; (range.end - range.start) as usize];
+            send_request(request, |answer| {
+                for file in wanted {
+                    let mut content = vec![0; (file.bytes.end - file.bytes.start) as usize];
                     answer.read_exact(&mut content)?;
                     contents.push(content);
                 }
-                // Only after its end can the connection be used again.
+                // The connection can only be reused once the response is read to the end.
                 answer.fill_buf().map(drop)
             })?;
         }
@@ -83,7 +90,7 @@ impl Stream {
     }
 }
 
-fn ask<T>(
+fn send_request<T>(
     request: impl Fn() -> std::result::Result<Response<Body>, ureq::Error>,
     receive: impl FnOnce(&mut dyn BufRead) -> io::Result<T>,
 ) -> Result<T> {

@@ -1,4 +1,4 @@
-//! The two calls to the coordinator. Both are repeated while it cannot be reached.
+//! The two calls to the coordinator. Both are repeated while the coordinator cannot be reached.
 
 use bonfire_domain::outputs::{Delivery, Inquiry, Terms, Writer};
 
@@ -8,7 +8,7 @@ use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 pub(super) struct Receipt(());
 
 /// `bytes`: see [`Inquiry::bytes`].
-pub(super) async fn ask_terms(
+pub(super) async fn request_policy(
     fetcher: &BlobFetcher,
     writer: &Writer,
     bytes: u64,
@@ -18,7 +18,9 @@ pub(super) async fn ask_terms(
         bytes,
     };
     fetcher
-        .call(|to| async move { to.blobs.post("/v1/outputs/terms", inquiry).await })
+        .call(
+            |coordinator| async move { coordinator.blobs.post("/v1/outputs/terms", inquiry).await },
+        )
         .await
 }
 
@@ -27,7 +29,7 @@ pub(super) async fn deliver(
     delivery: &Delivery,
 ) -> Result<Receipt, FetchError> {
     fetcher
-        .call(|to| async move { to.blobs.post("/v1/outputs", delivery).await })
+        .call(|coordinator| async move { coordinator.blobs.post("/v1/outputs", delivery).await })
         .await
         .map(Receipt)
 }

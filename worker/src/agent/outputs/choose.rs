@@ -1,4 +1,4 @@
-//! Decides for each output whether it is stored, deleted with a permission, or left on the worker. No I/O.
+//! Decides whether each output is stored, deleted with a permission, or left on the worker. No I/O.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -13,48 +13,59 @@ use super::permission::Permission;
 
 const MB: u64 = 1_000_000;
 /// The number of files and of bytes that a beaten trial keeps.
-const USUAL: (usize, u64) = (100, 100 * MB);
+const USUAL_BUDGET: Budget = Budget {
+    files: 100,
+    bytes: 100 * MB,
+};
 const ABOVE_LIMIT: &str =
     "above the fleet's limits.output_bytes_max; what keep names has no such limit";
 const ABOVE_ALL_LIMITS: &str = "above the limit of 100,000 files and 2 TiB";
-const NO_ROOM: &str = "the coordinator's disk has no room";
+const NO_FREE_SPACE: &str = "the coordinator's disk has no room";
 
+/// What happens to one output file.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Fate {
-    /// `is_large`: the trial has it only until it is beaten.
+    /// `is_large`: the fleet keeps the file only until the trial is beaten.
     Store {
         is_large: bool,
     },
     Delete(Permission),
-    /// It stays on the worker, for this reason.
+    /// The file stays on the worker, for this reason.
     Leave(String),
-    /// Its fate depends on how the other members end.
+    /// The decision depends on how the other members end.
     Wait,
 }
 
+/// Everything that determines which outputs of an attempt are stored.
 pub(super) struct Rules<'a> {
     pub record: &'a Record,
-    pub terms: &'a Terms,
+    pub policy: &'a Terms,
     pub facts: &'a AttemptFacts,
     /// The start of the names of the artifacts.
     pub prefix: &'a str,
-    /// The disk of a temporary worker may go with it, so the operator's limit does not apply.
+    /// A temporary worker's disk may disappear with the worker, so the operator's limit does not apply.
     pub is_temporary: bool,
 }
 
 /// How many more files and bytes fit.
-struct Budget(usize, u64);
+struct Budget {
+    files: usize,
+    bytes: u64,
+}
 
 impl Budget {
     fn take(&mut self, file: &Output) -> bool {
-        let rest = self.0.checked_sub(1).zip(self.1.checked_sub(file.bytes));
-        rest.map(|(files, bytes)| *self = Budget(files, bytes))
+        let rest = self
+            .files
+            .checked_sub(1)
+            .zip(self.bytes.checked_sub(file.bytes));
+        rest.map(|(files, bytes)| *self = Budget { files, bytes })
             .is_some()
     }
 }
 
 impl Rules<'_> {
-    /// Returns the files in the order of their importance, and the problems of `keep`.
+    /// Returns the files in order of importance, and the errors in the `keep` patterns.
     pub fn choose(&self, mut files: Vec<Output>) -> (Vec<(Output, Fate)>, Vec<String>) {
         let facts = self.facts;
         let mut problems = Vec::new();
@@ -62,35 +73,36 @@ impl Rules<'_> {
             .record
             .keep
             .as_ref()
-            .map(|patterns| compile(patterns, &mut problems));
-        // A pattern with a mistake may be the one that names the weights.
+            .map(|patterns| compile_patterns(patterns, &mut problems));
+        // A pattern with a mistake may have been meant to name the weights.
         let keep = keep.filter(|_| problems.is_empty());
         // Of equally important files the newest come first, because a training writes its result at the end.
         files.sort_by_cached_key(|file| {
             (
                 !self.is_rescued(file),
-                rank(&file.name),
-                Reverse(file.changed),
+                importance_rank(&file.name),
+                Reverse(file.modified),
             )
         });
         let empty = Permission::empty(files.iter().filter(|file| file.role == Role::Unsaved));
 
-        let after_stored = |(files, bytes): (usize, u64)| {
-            Budget(
-                files.saturating_sub(facts.stored_files),
-                bytes.saturating_sub(facts.stored_bytes),
-            )
+        let after_stored = |limit: Budget| Budget {
+            files: limit.files.saturating_sub(facts.stored_files),
+            bytes: limit.bytes.saturating_sub(facts.stored_bytes),
         };
-        let mut usual = after_stored(USUAL);
-        let mut all = after_stored((FILES_MAX, NAMED_BYTES_MAX));
-        let mut allowed = after_stored((usize::MAX, self.terms.bytes_max)).1;
-        let mut room = self.terms.room_bytes;
+        let mut usual_budget = after_stored(USUAL_BUDGET);
+        let mut total_budget = after_stored(Budget {
+            files: FILES_MAX,
+            bytes: NAMED_BYTES_MAX,
+        });
+        let mut allowed_bytes = self.policy.bytes_max.saturating_sub(facts.stored_bytes);
+        let mut free_bytes = self.policy.room_bytes;
         let mut decide = |file: &Output| {
-            if let Some(fate) = self.fate_without_limits(file, keep.as_ref(), empty) {
-                return fate;
+            if let Some(decision) = self.decide_without_limits(file, keep.as_ref(), empty) {
+                return decision;
             }
             let is_wanted = keep.is_some() || self.is_rescued(file);
-            let is_large = !is_wanted && facts.competes && !usual.take(file);
+            let is_large = !is_wanted && facts.competes && !usual_budget.take(file);
             if let Some(permission) = Permission::beaten(facts).filter(|_| is_large) {
                 return Fate::Delete(permission);
             }
@@ -102,23 +114,26 @@ impl Rules<'_> {
                         "its name is not valid for an artifact: {problem}"
                     ));
                 }
-                Ok(()) if file.bytes > allowed && !is_wanted && !self.is_temporary => ABOVE_LIMIT,
-                Ok(()) if file.bytes > room => NO_ROOM,
-                Ok(()) if !all.take(file) => ABOVE_ALL_LIMITS,
+                Ok(()) if file.bytes > allowed_bytes && !is_wanted && !self.is_temporary => {
+                    ABOVE_LIMIT
+                }
+                Ok(()) if file.bytes > free_bytes => NO_FREE_SPACE,
+                Ok(()) if !total_budget.take(file) => ABOVE_ALL_LIMITS,
                 Ok(()) => {
-                    allowed = allowed.saturating_sub(if is_wanted { 0 } else { file.bytes });
-                    room -= file.bytes;
+                    allowed_bytes =
+                        allowed_bytes.saturating_sub(if is_wanted { 0 } else { file.bytes });
+                    free_bytes -= file.bytes;
                     return Fate::Store { is_large };
                 }
             };
             Fate::Leave(reason.to_owned())
         };
-        let fates: Vec<Fate> = files.iter().map(&mut decide).collect();
-        (files.into_iter().zip(fates).collect(), problems)
+        let decisions: Vec<Fate> = files.iter().map(&mut decide).collect();
+        (files.into_iter().zip(decisions).collect(), problems)
     }
 
-    /// `None` for a file that is stored if the limits allow it.
-    fn fate_without_limits(
+    /// `None` for a file that is stored if the limits allow.
+    fn decide_without_limits(
         &self,
         file: &Output,
         keep: Option<&Gitignore>,
@@ -131,11 +146,11 @@ impl Rules<'_> {
             keep.matched_path_or_any_parents(&file.name, false)
                 .is_ignore()
         });
-        let of_checkpoint =
+        let checkpoint_permission =
             Permission::in_checkpoint(role, facts).or(Permission::by_checkpoint_keep(role, facts));
         let keeps_nothing = keep.is_some() && patterns.is_empty();
         let permission = match role {
-            // A pattern such as `**` does not mean keys.
+            // A pattern such as `**` is not meant to include credentials.
             Role::Credentials
                 if !patterns
                     .iter()
@@ -145,15 +160,15 @@ impl Rules<'_> {
             }
             Role::Unsaved if empty.is_some() => empty,
             _ if is_named == Some(true) => None,
-            // `keep: []` gives up what may be a checkpoint. After a crash or a loss, that may be the newest whole one.
+            // `keep: []` gives up what may be a checkpoint. After a crash or a loss, the file may be the newest whole checkpoint.
             Role::Unsaved | Role::PossiblyBest if keeps_nothing && !self.record.is_cut_short => {
                 Permission::by_keep(is_named)
             }
             Role::Unreadable if keeps_nothing => Permission::by_keep(is_named),
             Role::Shared if facts.is_running => return Some(Fate::Wait),
-            // `keep` is about other files than checkpoints, so it gives up no checkpoint that the fleet lacks.
+            // `keep` does not apply to checkpoints, and so never gives up a checkpoint that the fleet lacks.
             Role::Saved(_) | Role::Shared | Role::Unsaved => {
-                of_checkpoint.or(Permission::by_cancel(self.record.is_discarded, facts))
+                checkpoint_permission.or(Permission::by_cancel(self.record.is_discarded, facts))
             }
             Role::PossiblyBest | Role::Unreadable => None,
             Role::Cache | Role::Credentials | Role::Other => {
@@ -163,15 +178,16 @@ impl Rules<'_> {
         permission.map(Fate::Delete)
     }
 
-    /// Whether it may be the best weights or, after an error, all that is left of the training. Such a file counts as named by `keep`.
+    /// Whether a file may be the best weights or, after an error, all that is left of the training. Such a file counts as named by `keep`.
     fn is_rescued(&self, file: &Output) -> bool {
-        let is_of_checkpoint = matches!(file.role, Role::Saved(_) | Role::Shared | Role::Unsaved);
-        file.role == Role::PossiblyBest || (self.record.has_failed && is_of_checkpoint)
+        let belongs_to_checkpoint =
+            matches!(file.role, Role::Saved(_) | Role::Shared | Role::Unsaved);
+        file.role == Role::PossiblyBest || (self.record.has_failed && belongs_to_checkpoint)
     }
 }
 
 /// Weights come first, and hidden files last.
-fn rank(name: &str) -> u8 {
+fn importance_rank(name: &str) -> u8 {
     match name {
         _ if name
             .split('.')
@@ -185,7 +201,7 @@ fn rank(name: &str) -> u8 {
     }
 }
 
-fn compile(patterns: &[String], problems: &mut Vec<String>) -> Gitignore {
+fn compile_patterns(patterns: &[String], problems: &mut Vec<String>) -> Gitignore {
     let mut builder = GitignoreBuilder::new(".");
     for pattern in patterns {
         let line = pattern

@@ -1,7 +1,8 @@
 //! The folders of a program's attempt, and the one function that deletes them.
 //!
-//! While the attempt runs, `spool/trial-NAME` has its working directory, and `spool/trial-NAME.json` its [`Record`]. What may not be deleted
-//! afterwards is *set aside*: it moves to a folder of its own in `outputs`, so that the trial's next attempt has the old path.
+//! While the attempt runs, `spool/trial-NAME` holds the working directory, and `spool/trial-NAME.json` holds the [`Record`].
+//! Files that may not be deleted afterwards are *set aside*: moved to a separate folder in `outputs`, so that the trial's next attempt can
+//! use the old path.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -20,12 +21,12 @@ use serde::{Deserialize, Serialize};
 use super::list::entries;
 use super::permission::Permits;
 
-/// In the worker's data folder, beside `spool`.
-pub(super) const SET_ASIDE: &str = "outputs";
+/// The parent of the folders that are set aside. Lies in the worker's data folder, beside `spool`.
+pub(super) const SET_ASIDE_FOLDER: &str = "outputs";
 pub(super) const TRASH_PREFIX: &str = "trash-";
-const RECORD: &str = "record.json";
+const RECORD_FILE: &str = "record.json";
 
-/// What a later process must know to store the outputs of an attempt. Later versions read it, so a new field needs a default.
+/// What a later process must know to store an attempt's outputs. Later versions read the record, so a new field needs a default.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
@@ -35,7 +36,7 @@ pub struct Record {
     pub spool: String,
     /// A digest of the worker's token. Another fleet has the same ids.
     pub fleet: String,
-    /// In the folder of an account, it proves that the user has not named another trial as the writer.
+    /// In the folder of an account, the seal proves that the user has not named another trial as the writer.
     pub seal: Option<String>,
     /// `keep` and `secrets` in the spec, and a digest of the values of the secrets.
     pub keep: Option<Vec<String>>,
@@ -46,20 +47,22 @@ pub struct Record {
     pub is_cut_short: bool,
     /// Whether the leader has told the attempt to give up its checkpoints.
     pub is_discarded: bool,
-    /// Whether those checkpoints were turned back into files.
+    /// Whether the checkpoints that did not reach the fleet were turned back into files.
     pub is_unpacked: bool,
     /// Since when the fleet has refused the files.
     pub since: Option<WallMs>,
 }
 
+/// The paths that hold one attempt's outputs, in `spool` or set aside, together with the attempt's record.
 #[derive(Clone, Debug)]
 pub struct Folder {
     pub record: Record,
-    /// The parent of the working directory, and the attempt's folder.
+    /// The parent of the working directory.
     pub trial: PathBuf,
+    /// The attempt's folder.
     pub spool: PathBuf,
     record_file: PathBuf,
-    /// Where it is, or would be, set aside.
+    /// Where the folders are, or would be, set aside.
     pub(super) aside: PathBuf,
 }
 
@@ -85,7 +88,7 @@ impl Folder {
             aside: trial
                 .parent()
                 .unwrap_or(trial)
-                .with_file_name(SET_ASIDE)
+                .with_file_name(SET_ASIDE_FOLDER)
                 .join(name),
             trial: trial.to_owned(),
             record,
@@ -100,18 +103,24 @@ impl Folder {
     }
 
     /// The folders that are set aside in a data folder.
-    pub(super) fn all_aside(data: &Path) -> Vec<Folder> {
-        let read =
-            |aside: PathBuf| Some(Folder::in_place(read_record(&aside.join(RECORD))?, aside));
-        entries(&data.join(SET_ASIDE)).filter_map(read).collect()
+    pub(super) fn all_aside(data_folder: &Path) -> Vec<Folder> {
+        let read = |aside: PathBuf| {
+            Some(Folder::at_aside_path(
+                read_record(&aside.join(RECORD_FILE))?,
+                aside,
+            ))
+        };
+        entries(&data_folder.join(SET_ASIDE_FOLDER))
+            .filter_map(read)
+            .collect()
     }
 
-    fn in_place(record: Record, aside: PathBuf) -> Folder {
+    fn at_aside_path(record: Record, aside: PathBuf) -> Folder {
         Folder {
             record,
             trial: aside.join("trial"),
             spool: aside.join("attempt"),
-            record_file: aside.join(RECORD),
+            record_file: aside.join(RECORD_FILE),
             aside,
         }
     }
@@ -124,50 +133,50 @@ impl Folder {
         self.trial.starts_with(&self.aside)
     }
 
-    /// The path that one of its files has after the folder is set aside.
+    /// The path that a file has after the folder is set aside.
     pub(super) fn path_aside(&self, path: &Path) -> PathBuf {
-        let moved = Folder::in_place(Record::default(), self.aside.clone());
-        let below = |from: &Path, to: &Path| Some(to.join(path.strip_prefix(from).ok()?));
-        below(&self.trial, &moved.trial)
-            .or_else(|| below(&self.spool, &moved.spool))
+        let moved = Folder::at_aside_path(Record::default(), self.aside.clone());
+        let rebase = |from: &Path, to: &Path| Some(to.join(path.strip_prefix(from).ok()?));
+        rebase(&self.trial, &moved.trial)
+            .or_else(|| rebase(&self.spool, &moved.spool))
             .unwrap_or(moved.aside)
     }
 
-    /// Whether other members still work in it.
-    pub(super) fn has_guests(&self) -> bool {
+    /// Whether other members still work in the trial's folder.
+    pub(super) fn has_other_members(&self) -> bool {
         Lock::EXCLUSIVE.is_blocked(&guest_lock(&self.trial))
     }
 
     pub fn write_record(&self) -> io::Result<()> {
-        let part = self.record_file.with_extension("part");
-        let written = fs::write(&part, serde_json::to_vec(&self.record)?)
-            .and_then(|()| fs::rename(&part, &self.record_file));
-        written.inspect_err(|_| drop(fs::remove_file(&part)))
+        let partial_file = self.record_file.with_extension("part");
+        let written = fs::write(&partial_file, serde_json::to_vec(&self.record)?)
+            .and_then(|()| fs::rename(&partial_file, &self.record_file));
+        written.inspect_err(|_| drop(fs::remove_file(&partial_file)))
     }
 
     /// The record moves last. So a later start finishes what a crash has interrupted, and nobody sees half a folder.
     pub(super) fn set_aside(&self) -> io::Result<()> {
-        // On a full disk, the earlier record must do. It permits no more than this one.
+        // On a full disk, the earlier record must do, which permits no more than the new record.
         let _ = self.write_record();
         if self.is_aside() {
             return Ok(());
         }
         let mut aside = self.aside.clone();
         // Two fleets that have used this data folder may have given a trial the same name.
-        while aside.join(RECORD).exists() {
+        while aside.join(RECORD_FILE).exists() {
             aside.as_mut_os_string().push("-again");
         }
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&aside)?;
-        let moved = Folder::in_place(Record::default(), aside);
+        let moved = Folder::at_aside_path(Record::default(), aside);
         move_if_present(&self.spool, &moved.spool)?;
         move_if_present(&self.trial, &moved.trial)?;
         fs::rename(&self.record_file, moved.record_file)
     }
 
-    /// Deletes what the permits cover and what is no output, and sets the rest aside. No other code deletes an attempt's outputs (I23).
+    /// Deletes what the permits cover and what is not an output, and sets the rest aside. No other code deletes an attempt's outputs (I23).
     /// The files are listed anew, so a file that was written after the permits were given stays.
     ///
     /// Returns folders that are out of the way, and that [`empty_trash`] must still remove.
@@ -183,7 +192,7 @@ impl Folder {
             return self.set_aside().map(|()| Vec::new());
         }
         if !staying.is_empty() {
-            // The files at the top of the attempt's folder are its notes, and `work` may be a link. The next listing needs both.
+            // The files at the top of the attempt's folder are metadata, and `work` may be a link. The next listing needs both.
             let inner = entries(&self.trial)
                 .filter(|path| !path.is_symlink())
                 .chain(entries(&self.spool).filter(|path| path.is_dir()));
@@ -198,9 +207,9 @@ impl Folder {
         let mut trash = Vec::new();
         for folder in folders {
             let to = folder.with_file_name(format!("{TRASH_PREFIX}{}", machine::random()?));
-            // A full disk may have no room for the new name.
+            // A full disk may have no space for the new name.
             move_if_present(folder, &to).or_else(|_| remove_all(folder))?;
-            let _ = fs::remove_file(to.join(RECORD)); // only a folder that was set aside has it
+            let _ = fs::remove_file(to.join(RECORD_FILE)); // only a folder that was set aside contains a record
             trash.push(to);
         }
         let _ = fs::remove_file(&self.record_file); // a record without folders does no harm
@@ -219,9 +228,9 @@ pub(super) fn empty_trash(folders: Vec<PathBuf>) {
     }
 }
 
-/// Errors only leave files behind.
+/// Removes everything at or below `path` except the `staying` files. Errors only leave files behind.
 fn remove_except(path: &Path, staying: &BTreeSet<PathBuf>) {
-    // What is below a path comes right after it in the order.
+    // The contents of a folder sort right after the folder.
     match staying
         .range(path.to_owned()..)
         .next()

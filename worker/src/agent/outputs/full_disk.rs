@@ -1,4 +1,4 @@
-//! Finds out whether a program has failed because another one has filled the worker's disk.
+//! Finds out whether a program has failed because another program has filled the worker's disk.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -8,15 +8,15 @@ use super::list::walk;
 use super::recover::running_folders;
 
 /// With less free space, a disk is full whatever the program has said.
-const FULL_BYTES: u64 = 1 << 20;
+const FREE_BYTES_MIN: u64 = 1 << 20;
 /// The files of the program that has filled the disk may be gone before a slower neighbour has exited.
-const REMEMBERED: Duration = Duration::from_secs(60);
+const REMEMBER_FOR: Duration = Duration::from_secs(60);
 
 /// Whose files have filled the disk on which a program has failed.
 #[derive(Clone, Copy)]
 pub enum Filler {
-    Itself,
-    Others,
+    OwnFiles,
+    OtherFiles,
 }
 
 /// When a program has last filled the disk, and with how many bytes.
@@ -24,8 +24,8 @@ pub enum Filler {
 pub(super) struct LastFiller(Arc<Mutex<Option<(Instant, u64)>>>);
 
 impl LastFiller {
-    /// `error`: how the program has failed. `None` if the disk was not full. Blocks on the disk.
-    pub fn find(&self, folder: &Folder, error: &str) -> Option<Filler> {
+    /// `error`: how the program has failed. Returns `None` if the disk was not full. Blocks on the disk.
+    pub fn find_cause(&self, folder: &Folder, error: &str) -> Option<Filler> {
         let (Some(spool), Some((free, total))) = (
             folder.trial.parent(),
             bonfire_store::disk_bytes(&folder.trial),
@@ -33,30 +33,30 @@ impl LastFiller {
             return None;
         };
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let earlier = last
-            .filter(|(at, _)| at.elapsed() < REMEMBERED)
+        let earlier_bytes = last
+            .filter(|(at, _)| at.elapsed() < REMEMBER_FOR)
             .map(|(_, bytes)| bytes);
         // The error alone may be about another disk. But the cache or the program may have freed a little space since.
-        let was_full =
-            error.contains("No space left on device") && (free < total / 20 || earlier.is_some());
-        if free >= FULL_BYTES && !was_full {
+        let was_full = error.contains("No space left on device")
+            && (free < total / 20 || earlier_bytes.is_some());
+        if free >= FREE_BYTES_MIN && !was_full {
             return None;
         }
         let others = running_folders(spool)
             .filter(|other| other.id().map(|id| id.trial) != folder.id().map(|id| id.trial));
         // A program that has hardly written anything is not the cause, even if the files that fill the disk belong to no trial.
-        let most = others
+        let other_bytes_max = others
             .map(|other| bytes_of(&other))
-            .chain(earlier)
+            .chain(earlier_bytes)
             .fold(total / 1_000, u64::max);
-        let own = bytes_of(folder);
-        if own >= most {
-            *last = Some((Instant::now(), own));
+        let own_bytes = bytes_of(folder);
+        if own_bytes >= other_bytes_max {
+            *last = Some((Instant::now(), own_bytes));
         }
-        Some(if own < most {
-            Filler::Others
+        Some(if own_bytes < other_bytes_max {
+            Filler::OtherFiles
         } else {
-            Filler::Itself
+            Filler::OwnFiles
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Looks after the folders that are set aside: stores their files as soon as the fleet takes them, and deletes what may be deleted.
+//! Polls the folders that are set aside: stores each file as soon as the fleet accepts it, and deletes what may be deleted.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,28 +8,29 @@ use std::time::{Duration, Instant};
 use bonfire_domain::outputs::{KEEP_SECONDS, Standing, Terms};
 use bonfire_runtime::machine::clock;
 
-use super::calls::ask_terms;
+use super::calls::request_policy;
 use super::folder::{Folder, empty_trash};
 use super::permission::{Permission, Permits};
 use super::{Outputs, blocking};
 
-/// The pause between two rounds, and what each folder adds to it, since each costs the coordinator a call.
-const PAUSE: Duration = Duration::from_secs(3);
-const PAUSE_PER_FOLDER: Duration = Duration::from_millis(200);
+/// The pause between two polls. Each folder lengthens the pause, since each folder costs the coordinator a call.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+const POLL_INTERVAL_PER_FOLDER: Duration = Duration::from_millis(200);
 /// The time after which a failed upload is tried again.
-const RETRY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The last try for each folder. Reading a folder may take long, so that only happens again if it may have another result.
+/// The last try for each folder. Reading a folder may take long, so a folder is only read again if the result may differ.
 pub(super) type Tries = BTreeMap<PathBuf, Try>;
 
+/// The policy under which the worker last tried to store a folder, and when that try failed, if it did.
 pub(super) struct Try {
-    terms: Option<Terms>,
+    policy: Option<Terms>,
     failed_at: Option<Instant>,
 }
 
 impl Try {
-    fn is_outdated(&self, terms: Option<&Terms>) -> bool {
-        let has_changed = match (&self.terms, terms) {
+    fn is_outdated(&self, policy: Option<&Terms>) -> bool {
+        let has_changed = match (&self.policy, policy) {
             // The free space changes all the time, so only a clear gain counts.
             (Some(old), Some(new)) => {
                 let gain = new.room_bytes.saturating_sub(old.room_bytes);
@@ -38,16 +39,16 @@ impl Try {
             }
             (old, new) => old.is_some() != new.is_some(),
         };
-        has_changed || self.failed_at.is_some_and(|at| at.elapsed() >= RETRY)
+        has_changed || self.failed_at.is_some_and(|at| at.elapsed() >= RETRY_DELAY)
     }
 }
 
 impl Outputs {
-    /// Never returns.
+    /// Polls the folders that are set aside. Never returns.
     pub async fn keep(self) {
         loop {
-            let folders = self.round().await;
-            tokio::time::sleep(PAUSE + PAUSE_PER_FOLDER * folders).await;
+            let folder_count = self.poll_folders().await;
+            tokio::time::sleep(POLL_INTERVAL + POLL_INTERVAL_PER_FOLDER * folder_count).await;
         }
     }
 
@@ -56,16 +57,16 @@ impl Outputs {
         self.is_storing.load(Ordering::Relaxed)
     }
 
-    /// The last round of a worker that ends. Gives up after `patience` without progress.
-    pub async fn finish(&self, patience: Duration) {
+    /// The last poll before the worker exits. Gives up after `stall_timeout` without progress.
+    pub async fn finish(&self, stall_timeout: Duration) {
         self.deletions.close();
         let mut last = std::pin::pin!(async {
             self.deletions.wait().await;
-            self.round().await
+            self.poll_folders().await
         });
         loop {
             let sent = self.fetcher.sent_bytes.load(Ordering::Relaxed);
-            if tokio::time::timeout(patience, &mut last).await.is_ok()
+            if tokio::time::timeout(stall_timeout, &mut last).await.is_ok()
                 || self.fetcher.sent_bytes.load(Ordering::Relaxed) == sent
             {
                 return;
@@ -74,43 +75,43 @@ impl Outputs {
     }
 
     /// Returns the number of folders.
-    async fn round(&self) -> u32 {
-        let mut tries = self.tries.lock().await;
-        let data = self.data.clone();
-        let mut earlier = std::mem::take(&mut *tries);
-        for folder in blocking(move || Folder::all_aside(&data)).await {
+    async fn poll_folders(&self) -> u32 {
+        let mut last_tries = self.last_tries.lock().await;
+        let data_folder = self.data_folder.clone();
+        let mut earlier = std::mem::take(&mut *last_tries);
+        for folder in blocking(move || Folder::all_aside(&data_folder)).await {
             let path = folder.aside.clone();
-            let tried = self.look_after(folder, earlier.remove(&path)).await;
-            tries.insert(path, tried);
+            let tried = self.poll_folder(folder, earlier.remove(&path)).await;
+            last_tries.insert(path, tried);
         }
-        tries.len() as u32
+        last_tries.len() as u32
     }
 
-    async fn look_after(&self, mut folder: Folder, last: Option<Try>) -> Try {
-        let terms = match &folder.record.writer {
-            Some(writer) => ask_terms(&self.fetcher, writer, 0).await.ok(),
+    async fn poll_folder(&self, mut folder: Folder, last: Option<Try>) -> Try {
+        let policy = match &folder.record.writer {
+            Some(writer) => request_policy(&self.fetcher, writer, 0).await.ok(),
             None => None,
         };
-        let keep_seconds = terms
+        let keep_seconds = policy
             .as_ref()
-            .map_or(KEEP_SECONDS, |terms| terms.keep_seconds);
+            .map_or(KEEP_SECONDS, |policy| policy.keep_seconds);
         let expired = folder
             .record
             .since
             .and_then(|since| Permission::by_time_limit(since, clock::wall(), keep_seconds));
         let is_first = last.is_none();
         if let Some(last) = last.filter(|last| {
-            (expired.is_none() || last.failed_at.is_some()) && !last.is_outdated(terms.as_ref())
+            (expired.is_none() || last.failed_at.is_some()) && !last.is_outdated(policy.as_ref())
         }) {
             return last;
         }
         self.is_storing.store(true, Ordering::Relaxed);
-        let (mut permits, report) = self.settle(&mut folder).await;
-        // No fleet will ask for these files. Those of a known attempt expire in `settle`, after a last try to store them.
+        let (mut permits, report) = self.store_folder(&mut folder).await;
+        // No fleet will ask for these files. The files of a known attempt expire in `store_folder`, after a last try to store them.
         let is_foreign = folder.record.writer.is_none()
-            || terms
+            || policy
                 .as_ref()
-                .is_some_and(|terms| !matches!(terms.standing, Standing::Known(_)));
+                .is_some_and(|policy| !matches!(policy.standing, Standing::Known(_)));
         if is_foreign && !matches!(permits, Permits::Everything(_)) {
             folder.record.since.get_or_insert(clock::wall());
             permits = expired.map_or(permits, Permits::Everything);
@@ -123,7 +124,7 @@ impl Outputs {
             tracing::warn!(path = %path.display(), "a trial that this fleet does not know has left files; they are deleted after {days} days");
         }
         Try {
-            terms,
+            policy,
             failed_at: report.has_failed.then(Instant::now),
         }
     }

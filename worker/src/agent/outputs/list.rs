@@ -1,4 +1,4 @@
-//! Finds the files that a program has written, and what each has to do with its checkpoints. Links are never followed.
+//! Finds the files that a program has written, and how each file relates to the checkpoints. Links are never followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
@@ -20,31 +20,33 @@ const RANK_PREFIX: &str = "rank-";
 /// Stands for `..` in the names of artifacts.
 const PARENT: &str = "parent";
 /// The trials of `bonfire.tune` have this folder in their working directory, and the caller's folders in `MIRROR` beside it.
-const FUNCTION: &str = ".bonfire-function";
+const FUNCTION_FOLDER: &str = ".bonfire-function";
 const MIRROR: &str = "mirror";
 /// Beside a shared working directory, `bonfire.save` has folders here in which the ranks wait for each other.
-const MEETINGS: &str = "meetings";
+const BARRIER_FOLDER: &str = "meetings";
 
+/// A file that a program has written.
 #[derive(Clone, Debug)]
 pub(super) struct Output {
-    /// Its path in the working directory, or a name for a file from another place.
+    /// The file's path in the working directory, or a name for a file from another location.
     pub name: String,
     pub path: PathBuf,
     pub bytes: u64,
-    /// The time of its last change.
-    pub changed: i128,
+    /// The modification time, in nanoseconds.
+    pub modified: i128,
     pub role: Role,
 }
 
+/// What kind of file an output is, above all in relation to the program's checkpoints.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Role {
     /// The last checkpoint that was made of this version of the file has this step.
     Saved(u64),
-    /// It went into a checkpoint that another member reports.
+    /// The file went into a checkpoint that another member reports.
     Shared,
-    /// It is meant for a checkpoint, but none was made of it. It may be incomplete.
+    /// The file is meant for a checkpoint that was never made, and may be incomplete.
     Unsaved,
-    /// It has the best weights if the checkpoints were given the wrong values.
+    /// The file has the best weights if the checkpoints were given the wrong values.
     PossiblyBest,
     Cache,
     Credentials,
@@ -58,7 +60,7 @@ impl Output {
         (
             self.name.rsplit('/').next().unwrap_or_default().to_owned(),
             self.bytes,
-            self.changed,
+            self.modified,
         )
     }
 
@@ -69,13 +71,13 @@ impl Output {
 
 impl Folder {
     pub(super) fn list(&self) -> Vec<Output> {
-        let mut files = self.in_trial_folder();
+        let mut files = self.files_in_trial_folder();
         // The hidden files in a new home folder are the caches and settings of libraries.
         let home = self.spool.join(HOME);
         let is_hidden =
             |path: &Path| path.parent() == Some(&home) && name_of(path).starts_with('.');
         files.extend(walk(&home, "home/", &is_hidden));
-        let links = self.of_ranks();
+        let links = self.files_of_further_ranks();
         let inodes: BTreeSet<u64> = files
             .iter()
             .filter(|_| !links.is_empty())
@@ -87,7 +89,7 @@ impl Folder {
                 .filter(|link| link.inode().is_none_or(|inode| !inodes.contains(&inode))),
         );
         if self.record.is_cut_short {
-            // Copies keep the time of their originals, but an archive keeps only its seconds. Equal files are stored once in any case.
+            // Copies keep the time of their originals, but an archive keeps only whole seconds. Equal files are stored once in any case.
             let originals = files
                 .iter()
                 .filter(|file| matches!(file.role, Role::Saved(_) | Role::Shared | Role::Unsaved));
@@ -100,7 +102,7 @@ impl Folder {
         files
     }
 
-    /// What the ranks here have first passed to a plain `bonfire.save`, by the names of their folders.
+    /// What the local ranks have first passed to a plain `bonfire.save`, by the names of their folders.
     pub(super) fn rank_parts(&self) -> BTreeMap<String, RankPart> {
         let read = |path: PathBuf| {
             let rank = name_of(&path)
@@ -113,7 +115,7 @@ impl Folder {
     }
 
     /// The new and changed files in the working directory and beside it.
-    fn in_trial_folder(&self) -> Vec<Output> {
+    fn files_in_trial_folder(&self) -> Vec<Output> {
         let Some(sent) = sent_files(&self.spool) else {
             return Vec::new();
         };
@@ -123,15 +125,15 @@ impl Folder {
             .filter(|to| to.starts_with(MIRROR));
         let work = link.map_or_else(|| work_folder(&self.trial), |to| self.trial.join(to));
         let mut files = walk(&work, "", &|_| false);
-        files.retain(|file| sent.get(&file.name) != Some(&(file.bytes, file.changed)));
-        // A function that ends in order links what it has written in the mirror into its working directory.
+        files.retain(|file| sent.get(&file.name) != Some(&(file.bytes, file.modified)));
+        // A function that ends in order links the files that it has written in the mirror into the working directory.
         let is_linked =
-            sent.keys().any(|name| name.starts_with(FUNCTION)) && !self.record.is_cut_short;
+            sent.keys().any(|name| name.starts_with(FUNCTION_FOLDER)) && !self.record.is_cut_short;
         let lock = guest_lock(&self.trial);
-        let meetings = self.trial.join(MEETINGS);
+        let barriers = self.trial.join(BARRIER_FOLDER);
         // The program may use these two names as well.
-        let is_mark = |path: &Path| {
-            if path.parent() == Some(&meetings) {
+        let is_marker = |path: &Path| {
+            if path.parent() == Some(&barriers) {
                 ["-written", "-copied"]
                     .iter()
                     .any(|end| name_of(path).ends_with(end))
@@ -140,7 +142,7 @@ impl Folder {
             }
         };
         let is_ours = |path: &Path| {
-            path == work || is_mark(path) || (is_linked && path == self.trial.join(MIRROR))
+            path == work || is_marker(path) || (is_linked && path == self.trial.join(MIRROR))
         };
         files.extend(walk(&self.trial, &format!("{PARENT}/"), &is_ours));
 
@@ -157,7 +159,7 @@ impl Folder {
             // checkpoint.
             let is_source = path.ancestors().any(|above| sources.contains(above));
             file.role = match saved.get(&file.version()).filter(|_| is_source) {
-                // It is also a checkpoint, but one that the fleet may delete, because it has another value.
+                // The file is also in a checkpoint. But that checkpoint has another value, so the fleet may delete it.
                 _ if path.starts_with(RIVAL) => Role::PossiblyBest,
                 Some(Some(step)) => Role::Saved(*step),
                 Some(None) => Role::Shared,
@@ -169,7 +171,7 @@ impl Folder {
     }
 
     /// What further ranks have last passed to a plain `bonfire.save`, unless they have named the same file as rank 0.
-    fn of_ranks(&self) -> Vec<Output> {
+    fn files_of_further_ranks(&self) -> Vec<Output> {
         let parts = self.rank_parts();
         let first = parts.get("rank-0").map(|part| &part.place);
         let others = parts.iter().filter(|(_, part)| Some(&part.place) != first);
@@ -178,7 +180,7 @@ impl Folder {
             .collect()
     }
 
-    /// The files of checkpoints that were still on their way. Chunks are only among them if they could not be unpacked.
+    /// The files of checkpoints that had not reached the fleet yet. Includes chunks only if unpacking has failed.
     fn waiting_copies(&self) -> impl Iterator<Item = Output> {
         let files = entries(&self.spool)
             .filter(|path| path.is_dir())
@@ -201,16 +203,16 @@ impl Folder {
     }
 }
 
-/// The regular files below a folder. Their names begin with `prefix`.
+/// The regular files below a folder. Each name begins with `prefix`.
 pub(super) fn walk(root: &Path, prefix: &str, is_skipped: &dyn Fn(&Path) -> bool) -> Vec<Output> {
-    let mut open = vec![(root.to_owned(), Role::Other)];
+    let mut pending = vec![(root.to_owned(), Role::Other)];
     let mut files = Vec::new();
-    while let Some((path, outer)) = open.pop() {
-        let inside = path.strip_prefix(root).unwrap_or(&path);
-        let mut role = if is_credentials(inside) {
+    while let Some((path, parent_role)) = pending.pop() {
+        let relative = path.strip_prefix(root).unwrap_or(&path);
+        let mut role = if is_credentials(relative) {
             Role::Credentials
         } else {
-            outer
+            parent_role
         };
         let found = path.symlink_metadata().and_then(|file| {
             if file.is_dir() {
@@ -223,23 +225,23 @@ pub(super) fn walk(root: &Path, prefix: &str, is_skipped: &dyn Fn(&Path) -> bool
                 let wanted = inner
                     .into_iter()
                     .filter(|path| !path.ends_with("__pycache__") && !is_skipped(path));
-                open.extend(wanted.map(|path| (path, role)));
+                pending.extend(wanted.map(|path| (path, role)));
             }
             Ok(file.is_file().then(|| stamp_of(&file)))
         });
-        let ((bytes, changed), role) = match found {
-            Ok(Some(stamp)) => (stamp, role),
+        let ((bytes, modified), role) = match found {
+            Ok(Some(fingerprint)) => (fingerprint, role),
             Err(error) if error.kind() != io::ErrorKind::NotFound && role == Role::Other => {
                 ((0, 0), Role::Unreadable)
             }
             Ok(None) | Err(_) => continue,
         };
-        let name = format!("{prefix}{}", inside.display());
+        let name = format!("{prefix}{}", relative.display());
         files.push(Output {
             name,
             path,
             bytes,
-            changed,
+            modified,
             role,
         });
     }
@@ -248,15 +250,15 @@ pub(super) fn walk(root: &Path, prefix: &str, is_skipped: &dyn Fn(&Path) -> bool
 
 /// Virtual environments count as caches.
 fn is_cache(folder: &Path, inner: &[PathBuf]) -> bool {
-    let is_mark = |path: &PathBuf| {
+    let is_marker = |path: &PathBuf| {
         ["CACHEDIR.TAG", "pyvenv.cfg", "conda-meta"]
             .iter()
-            .any(|mark| path.ends_with(mark))
+            .any(|marker| path.ends_with(marker))
     };
-    folder.ends_with(".cache") || inner.iter().any(is_mark)
+    folder.ends_with(".cache") || inner.iter().any(is_marker)
 }
 
-/// The paths in a folder; none if it cannot be read.
+/// The paths in a folder; none if the folder cannot be read.
 pub(super) fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let found: Vec<PathBuf> = fs::read_dir(folder)
         .into_iter()

@@ -14,10 +14,10 @@ use super::list::{Output, Role};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Permission(&'static str);
 
-/// What may be deleted of a folder.
+/// Which files of a folder may be deleted.
 pub(super) enum Permits {
     Everything(#[expect(dead_code, reason = "it is only a proof")] Permission),
-    /// Each file only as long as it has this size and time.
+    /// A file may be deleted only while its size and modification time are the ones listed here.
     Files(BTreeMap<PathBuf, ((u64, i128), Permission)>),
 }
 
@@ -37,7 +37,7 @@ impl Permission {
             Role::Saved(step) if facts.stored_steps.contains(&step) => {
                 Some(Permission("a stored checkpoint has these files"))
             }
-            // The first member reports these checkpoints, and its attempt only ends well after the last of them.
+            // The first member reports these checkpoints, and its attempt can only succeed after the last checkpoint.
             Role::Shared
                 if !facts.is_running && !facts.is_broken && facts.newest_step.is_some() =>
             {
@@ -61,13 +61,13 @@ impl Permission {
         (is_named == Some(false)).then_some(Permission("does not match keep"))
     }
 
-    /// `is_discarded`: whether the leader has told the attempt to give up its checkpoints. It also says that to a worker that was lost.
+    /// `is_discarded`: whether the leader has told the attempt to give up its checkpoints. A lost worker gets the same order.
     pub fn by_cancel(is_discarded: bool, facts: &AttemptFacts) -> Option<Permission> {
         (is_discarded && facts.is_cancelled && !facts.is_broken)
             .then_some(Permission("belongs to a checkpoint that was given up"))
     }
 
-    /// `is_same_fleet`: whether the fleet that has deleted a sweep is the one for which the folder was made.
+    /// `is_same_fleet`: whether the fleet that has deleted a sweep is the fleet for which the folder was made.
     pub fn by_deletion(is_same_fleet: bool) -> Option<Permission> {
         is_same_fleet.then_some(Permission("its sweep is deleted"))
     }
@@ -83,7 +83,7 @@ impl Permission {
         facts.is_beaten.then_some(Permission(ONLY_FOR_THE_BEST))
     }
 
-    // The file is no output.
+    // The file is not an output.
 
     pub fn no_output(role: Role) -> Option<Permission> {
         match role {
@@ -108,7 +108,7 @@ impl Permits {
 
     pub fn add(&mut self, file: &Output, permission: Permission) {
         if let Permits::Files(files) = self {
-            files.insert(file.path.clone(), ((file.bytes, file.changed), permission));
+            files.insert(file.path.clone(), ((file.bytes, file.modified), permission));
         }
     }
 
@@ -117,7 +117,7 @@ impl Permits {
             Permits::Everything(_) => true,
             Permits::Files(files) => files
                 .get(&file.path)
-                .is_some_and(|(stamp, _)| *stamp == (file.bytes, file.changed)),
+                .is_some_and(|(fingerprint, _)| *fingerprint == (file.bytes, file.modified)),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::{fs, io};
 use bonfire_domain::AttemptId;
 use bonfire_runtime::protocol::spool::{sent_files, work_folder};
 
-use super::folder::{Folder, Record, SET_ASIDE, TRASH_PREFIX, empty_trash};
+use super::folder::{Folder, Record, SET_ASIDE_FOLDER, TRASH_PREFIX, empty_trash};
 use super::list::{entries, name_of};
 use super::permission::{Permission, Permits};
 
@@ -15,10 +15,10 @@ pub const TRIAL_PREFIX: &str = "trial-";
 const SPOOL: &str = "spool";
 
 /// Clears the `spool` of a data folder, whose lock the caller must hold. Returns whether files of programs are left in the data folder.
-pub fn tidy_folder(data: &Path) -> bool {
-    let spool = data.join(SPOOL);
+pub fn tidy_folder(data_folder: &Path) -> bool {
+    let spool = data_folder.join(SPOOL);
     for trial in trial_folders(&spool) {
-        if let Err(error) = make_way(&trial) {
+        if let Err(error) = set_aside_leftovers(&trial) {
             tracing::warn!(path = %trial.display(), %error, "cannot move the files of an earlier trial; they stay where they are");
             return true;
         }
@@ -34,8 +34,8 @@ pub fn tidy_folder(data: &Path) -> bool {
                 .iter()
                 .any(|start| name.starts_with(start))
     };
-    let trash =
-        entries(&data.join(SET_ASIDE)).filter(|path| name_of(path).starts_with(TRASH_PREFIX));
+    let trash = entries(&data_folder.join(SET_ASIDE_FOLDER))
+        .filter(|path| name_of(path).starts_with(TRASH_PREFIX));
     empty_trash(
         entries(&spool)
             .filter(is_ours)
@@ -45,19 +45,20 @@ pub fn tidy_folder(data: &Path) -> bool {
     );
     // Only an empty folder can be removed in this way.
     let stays = |folder: PathBuf| fs::remove_dir(&folder).is_err() && folder.exists();
-    stays(spool) | stays(data.join(SET_ASIDE))
+    stays(spool) | stays(data_folder.join(SET_ASIDE_FOLDER))
 }
 
-/// For the data folder of a worker that belongs to the coordinator which has just deleted the sweep. The caller must hold the folder's lock.
-pub fn delete_outputs_of_sweep(data: &Path, sweep: &str) {
-    for folder in Folder::all_aside(data) {
+/// Deletes the outputs of a sweep that are set aside. The data folder must belong to a worker of the coordinator that has just deleted the
+/// sweep. The caller must hold the folder's lock.
+pub fn delete_outputs_of_sweep(data_folder: &Path, sweep: &str) {
+    for folder in Folder::all_aside(data_folder) {
         let trial = folder
             .record
             .writer
             .as_ref()
             .and_then(|writer| writer.trial.as_deref()?.rsplit_once('/'));
         if let Some(permission) =
-            Permission::by_deletion(trial.is_some_and(|(own, _)| own == sweep))
+            Permission::by_deletion(trial.is_some_and(|(trial_sweep, _)| trial_sweep == sweep))
         {
             // After an error, the next worker in the folder tries again.
             empty_trash(
@@ -72,11 +73,11 @@ pub fn delete_outputs_of_sweep(data: &Path, sweep: &str) {
 /// Lets the worker of the data folder `to` store what a crash has left in `from`. The caller must hold the lock of `from`.
 pub fn hand_over_outputs(from: &Path, to: &Path) {
     tidy_folder(from);
-    let target = to.join(SET_ASIDE);
+    let target = to.join(SET_ASIDE_FOLDER);
     // Files that the fleet has refused stay at the path that the user was told.
     for folder in Folder::all_aside(from)
         .iter()
-        .filter(|one| one.record.since.is_none())
+        .filter(|folder| folder.record.since.is_none())
     {
         let moved = fs::create_dir_all(&target)
             .and_then(|()| fs::rename(&folder.aside, target.join(name_of(&folder.aside))));
@@ -87,10 +88,10 @@ pub fn hand_over_outputs(from: &Path, to: &Path) {
 }
 
 /// Sets aside what an earlier attempt has left at the path of a trial's folder.
-pub(super) fn make_way(trial: &Path) -> io::Result<()> {
+pub(super) fn set_aside_leftovers(trial: &Path) -> io::Result<()> {
     match Folder::read(trial) {
         Some(folder) => folder.set_aside(),
-        // Version 0.3.0 has written no record, and a loss of power may take one.
+        // Version 0.3.0 writes no record, and a power failure may destroy a record.
         None if trial.is_dir() => {
             let is_owner = |spool: &PathBuf| {
                 own_trial_folder(spool).is_some_and(|own| own.file_name() == trial.file_name())
@@ -114,11 +115,11 @@ pub(super) fn make_way(trial: &Path) -> io::Result<()> {
 impl super::Outputs {
     /// The folder of an attempt that an earlier worker has left to send.
     pub fn folder_of(&self, id: AttemptId) -> Option<Folder> {
-        running_folders(&self.data.join(SPOOL)).find(|folder| folder.id() == Some(id))
+        running_folders(&self.data_folder.join(SPOOL)).find(|folder| folder.id() == Some(id))
     }
 }
 
-/// The folder with the working directory of an attempt, unless that belongs to another member.
+/// The folder with the working directory of an attempt, unless the directory belongs to another member.
 pub fn own_trial_folder(spool: &Path) -> Option<PathBuf> {
     let work = fs::read_link(work_folder(spool)).ok()?;
     sent_files(spool).and(work.parent().map(Path::to_owned))
@@ -130,7 +131,7 @@ pub(super) fn running_folders(spool: &Path) -> impl Iterator<Item = Folder> + us
         .filter_map(|trial| Folder::read(&trial))
 }
 
-/// Includes those of which only the record is left.
+/// Includes folders of which only the record is left.
 fn trial_folders(spool: &Path) -> std::collections::BTreeSet<PathBuf> {
     let paths = entries(spool).filter(|path| name_of(path).starts_with(TRIAL_PREFIX));
     paths.map(|path| path.with_extension("")).collect()

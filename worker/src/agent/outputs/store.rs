@@ -1,4 +1,4 @@
-//! Stores the outputs of one folder on the fleet's terms, and tells the coordinator what has become of the others.
+//! Stores the outputs of one folder under the fleet's policy, and tells the coordinator about the files that were not stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use bonfire_domain::outputs::{AttemptFacts, Delivery, FileSet, Terms, Writer};
 use bonfire_launch::secrets::secrets_of;
 use bonfire_runtime::machine::clock;
 
-use super::calls::{ask_terms, deliver};
+use super::calls::{deliver, request_policy};
 use super::choose::{Fate, Rules};
 use super::folder::Folder;
 use super::list::Output;
@@ -19,19 +19,26 @@ use super::upload::{Refused, Uploader};
 use super::{Outputs, blocking, digest_of_secrets, unstored};
 use crate::agent::blobs::fetcher::FetchError;
 
-/// Smaller uploads need no room of their own on the coordinator's disk.
+/// Smaller uploads need no reserved space on the coordinator's disk.
 const RESERVED_BYTES_MIN: u64 = 1 << 20;
-/// Of a set with more files, only so many get an entry in the replicated state. The others share a manifest.
+/// At most this many files of a set get an entry in the replicated state. The remaining files share a manifest.
 const ENTRIES_MAX: usize = 100;
 /// A long upload is delivered in parts, because the coordinator deletes blobs that nothing has referred to for an hour.
-const PART_TIME: Duration = Duration::from_secs(600);
+const PARTIAL_DELIVERY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The work on one folder.
+/// The files to upload, for the two file sets of a [`Delivery`].
+#[derive(Default)]
+struct FilesToUpload {
+    usual: Vec<Output>,
+    large: Vec<Output>,
+}
+
+/// Stores the outputs of one folder, and collects the permits to delete the local files.
 pub(super) struct Storing<'a> {
     pub outputs: &'a Outputs,
     pub folder: &'a mut Folder,
     pub writer: Writer,
-    /// They also hold after an error.
+    /// The permits stay valid after an error.
     pub permits: Permits,
     /// Lines for the trial's log.
     pub messages: Vec<String>,
@@ -40,7 +47,7 @@ pub(super) struct Storing<'a> {
 impl Storing<'_> {
     pub async fn store(
         &mut self,
-        mut terms: Terms,
+        mut policy: Terms,
         facts: &AttemptFacts,
     ) -> Result<(), FetchError> {
         let fetcher = &self.outputs.fetcher;
@@ -51,46 +58,47 @@ impl Storing<'_> {
         {
             unstored::unpack_all(fetcher, self.folder, facts).await;
         }
-        let mut fates = self.choose(self.undecided().await, &terms, facts).await;
-        if bytes_to_store(&fates) >= RESERVED_BYTES_MIN {
-            // Other workers may have taken the room since the first answer.
-            terms.room_bytes = ask_terms(fetcher, &self.writer, bytes_to_store(&fates))
+        let mut decisions = self.choose(self.undecided().await, &policy, facts).await;
+        if bytes_to_store(&decisions) >= RESERVED_BYTES_MIN {
+            // Other workers may have taken the free space since the first answer.
+            policy.room_bytes = request_policy(fetcher, &self.writer, bytes_to_store(&decisions))
                 .await?
                 .room_bytes;
-            fates = self
+            decisions = self
                 .choose(
-                    fates.into_iter().map(|(file, _)| file).collect(),
-                    &terms,
+                    decisions.into_iter().map(|(file, _)| file).collect(),
+                    &policy,
                     facts,
                 )
                 .await;
         }
         fetcher
             .left_bytes
-            .store(bytes_to_store(&fates), Ordering::Relaxed);
+            .store(bytes_to_store(&decisions), Ordering::Relaxed);
 
-        let mut sets = [Vec::new(), Vec::new()];
+        let mut sets = FilesToUpload::default();
         let mut deleted = Vec::new();
         let mut left = Vec::new();
-        for (file, fate) in fates {
-            match fate {
-                Fate::Store { is_large } => sets[usize::from(is_large)].push(file),
+        for (file, decision) in decisions {
+            match decision {
+                Fate::Store { is_large: false } => sets.usual.push(file),
+                Fate::Store { is_large: true } => sets.large.push(file),
                 Fate::Delete(permission) => deleted.push((file, permission)),
                 Fate::Leave(reason) => left.push((file, reason)),
                 Fate::Wait => {}
             }
         }
         let (mut delivery, uploaded) = self
-            .upload(sets, &terms, facts.entries_left, &mut left)
+            .upload(sets, &policy, facts.entries_left, &mut left)
             .await?;
         let expired =
             self.folder.record.since.and_then(|since| {
-                Permission::by_time_limit(since, clock::wall(), terms.keep_seconds)
+                Permission::by_time_limit(since, clock::wall(), policy.keep_seconds)
             });
         if let Some(permission) = expired {
             deleted.extend(left.drain(..).map(|(file, _)| (file, permission)));
         }
-        for (reason, files) in by_reason(
+        for (reason, files) in group_by_reason(
             deleted
                 .iter()
                 .map(|(file, permission)| (file, permission.reason())),
@@ -106,7 +114,7 @@ impl Storing<'_> {
             let is_loss = [Permission::beaten(facts), expired]
                 .iter()
                 .flatten()
-                .any(|one| one.reason() == reason);
+                .any(|permission| permission.reason() == reason);
             delivery.deleted.extend(is_loss.then(|| note.clone()));
             self.messages.push(note);
         }
@@ -162,7 +170,7 @@ impl Storing<'_> {
             };
             format!("not stored ({reason}{risk}), but left in {machine}:{common}: {names}")
         };
-        let groups = by_reason(left.iter().map(|(file, reason)| (file, reason.as_str())));
+        let groups = group_by_reason(left.iter().map(|(file, reason)| (file, reason.as_str())));
         groups
             .into_iter()
             .take(NOT_KEPT_NOTES_MAX)
@@ -173,34 +181,34 @@ impl Storing<'_> {
     async fn choose(
         &mut self,
         files: Vec<Output>,
-        terms: &Terms,
+        policy: &Terms,
         facts: &AttemptFacts,
     ) -> Vec<(Output, Fate)> {
         let record = self.folder.record.clone();
-        let terms = terms.clone();
+        let policy = policy.clone();
         let facts = facts.clone();
         let prefix = self.prefix();
         let is_temporary = self.outputs.is_temporary;
         let choose = move || {
             Rules {
                 record: &record,
-                terms: &terms,
+                policy: &policy,
                 facts: &facts,
                 prefix: &prefix,
                 is_temporary,
             }
             .choose(files)
         };
-        let fates;
-        (fates, self.messages) = blocking(choose).await;
-        fates
+        let decisions;
+        (decisions, self.messages) = blocking(choose).await;
+        decisions
     }
 
     /// Uploads the usual and the large files. Returns the delivery that is still to be made, and its files.
     async fn upload(
         &mut self,
-        sets: [Vec<Output>; 2],
-        terms: &Terms,
+        sets: FilesToUpload,
+        policy: &Terms,
         mut entries_left: usize,
         left: &mut Refused,
     ) -> Result<(Delivery, Vec<Output>), FetchError> {
@@ -210,28 +218,28 @@ impl Storing<'_> {
             prefix: self.prefix(),
             secrets: (digest_of_secrets(&record.secrets) == record.secret_values)
                 .then(|| secrets_of(&record.secrets).into()),
-            blob_bytes_max: terms.blob_bytes_max,
+            blob_bytes_max: policy.blob_bytes_max,
         };
         let mut delivery = Delivery::new(self.writer.clone());
         let mut uploaded = Vec::new();
         let mut since = Instant::now();
-        for (is_large, mut files) in [false, true].into_iter().zip(sets) {
-            let single = files.extract_if(.., |file| file.bytes <= terms.blob_bytes_max);
+        for (is_large, mut files) in [(false, sets.usual), (true, sets.large)] {
+            let single = files.extract_if(.., |file| file.bytes <= policy.blob_bytes_max);
             let single: Vec<Output> = single.take(ENTRIES_MAX.min(entries_left)).collect();
             entries_left -= single.len();
             for file in single {
                 match uploader
-                    .add_entry(&file, set_of(&mut delivery, is_large))
+                    .add_entry(&file, file_set_of(&mut delivery, is_large))
                     .await?
                 {
                     Ok(()) => uploaded.push(file),
                     Err(reason) => left.push((file, reason)),
                 }
-                if since.elapsed() > PART_TIME {
+                if since.elapsed() > PARTIAL_DELIVERY_INTERVAL {
                     let part = std::mem::replace(&mut delivery, Delivery::new(self.writer.clone()));
                     self.deliver(&part, std::mem::take(&mut uploaded)).await?;
                     // The delivery has ended the reservation.
-                    ask_terms(
+                    request_policy(
                         &uploader.fetcher,
                         &self.writer,
                         uploader.fetcher.left_bytes.load(Ordering::Relaxed),
@@ -242,7 +250,7 @@ impl Storing<'_> {
             }
             if !files.is_empty() {
                 let refused = uploader
-                    .add_packed(files.clone(), set_of(&mut delivery, is_large))
+                    .add_packed(files.clone(), file_set_of(&mut delivery, is_large))
                     .await?;
                 let paths: BTreeSet<&PathBuf> =
                     refused.iter().map(|(file, _)| &file.path).collect();
@@ -269,7 +277,7 @@ impl Storing<'_> {
     }
 }
 
-fn set_of(delivery: &mut Delivery, is_large: bool) -> &mut FileSet {
+fn file_set_of(delivery: &mut Delivery, is_large: bool) -> &mut FileSet {
     if is_large {
         &mut delivery.large
     } else {
@@ -277,15 +285,15 @@ fn set_of(delivery: &mut Delivery, is_large: bool) -> &mut FileSet {
     }
 }
 
-fn bytes_to_store(fates: &[(Output, Fate)]) -> u64 {
-    fates
+fn bytes_to_store(decisions: &[(Output, Fate)]) -> u64 {
+    decisions
         .iter()
-        .filter(|(_, fate)| matches!(fate, Fate::Store { .. }))
+        .filter(|(_, decision)| matches!(decision, Fate::Store { .. }))
         .map(|(file, _)| file.bytes)
         .sum()
 }
 
-fn by_reason<'a>(
+fn group_by_reason<'a>(
     files: impl Iterator<Item = (&'a Output, &'a str)>,
 ) -> BTreeMap<&'a str, Vec<&'a Output>> {
     let mut groups: BTreeMap<&str, Vec<&Output>> = BTreeMap::new();

@@ -18,13 +18,13 @@ use crate::agent::blobs::archive::restore;
 use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::publish::kept_files;
 
-/// What cannot be moved or unpacked stays, and is an output under another name.
+/// A checkpoint that cannot be moved or unpacked stays, and counts as an output under another name.
 pub(super) async fn unpack_all(fetcher: &BlobFetcher, folder: &Folder, facts: &AttemptFacts) {
     let spool = folder.spool.clone();
-    // Most entries are no checkpoints.
+    // Most entries are not checkpoints.
     blocking(move || entries(&spool).for_each(|path| drop(move_draft(&spool, &path)))).await;
     for checkpoint in packed_checkpoints(&folder.spool) {
-        // An uploaded checkpoint has no folder any more. But the coordinator has ignored its event if the worker counted as lost.
+        // An uploaded checkpoint has no folder any more. But the coordinator has ignored the checkpoint if the worker counted as lost.
         let is_waiting = folder.spool.join(&checkpoint.folder).exists();
         if (is_waiting || Some(checkpoint.step) > facts.newest_step)
             && let Err(error) = unpack(fetcher, &folder.spool, &checkpoint).await
@@ -35,7 +35,7 @@ pub(super) async fn unpack_all(fetcher: &BlobFetcher, folder: &Folder, facts: &A
     }
 }
 
-fn place_of(spool: &Path, manifest: &CheckpointManifest) -> io::Result<PathBuf> {
+fn destination_of(spool: &Path, manifest: &CheckpointManifest) -> io::Result<PathBuf> {
     fs::create_dir_all(spool.join(UNSTORED))?;
     Ok(spool
         .join(UNSTORED)
@@ -43,7 +43,7 @@ fn place_of(spool: &Path, manifest: &CheckpointManifest) -> io::Result<PathBuf> 
 }
 
 fn move_draft(spool: &Path, folder: &Path) -> io::Result<()> {
-    let to = place_of(spool, &Draft::read(folder)?.manifest)?;
+    let to = destination_of(spool, &Draft::read(folder)?.manifest)?;
     let mut parts = PARTS
         .iter()
         .map(|part| folder.join(part))
@@ -57,17 +57,17 @@ async fn unpack(
     spool: &Path,
     checkpoint: &PackedCheckpoint,
 ) -> io::Result<()> {
-    let own = spool.join(&checkpoint.folder);
+    let checkpoint_folder = spool.join(&checkpoint.folder);
     let cache = &fetcher.cache;
     let digest = checkpoint.manifest.digest;
     // The manifest of a shared checkpoint waits here, and so do the chunks that an earlier version has written.
-    let waiting: Vec<_> = entries(&own)
+    let waiting: Vec<_> = entries(&checkpoint_folder)
         .filter_map(|path| bonfire_domain::Digest::parse(path.file_name()?.to_str()?))
         .collect();
     let _pin = cache.pin(waiting.iter().copied().chain([digest]));
     for digest in waiting {
         // The cache may have the blob already. Each blob is checked before it is used.
-        let _ = fs::hard_link(own.join(digest.hex()), cache.path(digest));
+        let _ = fs::hard_link(checkpoint_folder.join(digest.hex()), cache.path(digest));
     }
     fetcher
         .fetch(checkpoint.manifest, true)
@@ -85,13 +85,13 @@ async fn unpack(
         Arc::new(|_| {})
     })
     .await;
-    let to = place_of(spool, &manifest);
+    let to = destination_of(spool, &manifest);
     blocking(move || {
         let moved = unpacked
             .map_err(io::Error::other)
             .and_then(|()| fs::rename(&partial, to?));
         moved.inspect_err(|_| drop(remove(&partial)))?;
-        remove(&own)
+        remove(&checkpoint_folder)
     })
     .await
 }

@@ -23,6 +23,7 @@ const CHUNK_BYTES_MAX: u64 = 64 << 20;
 /// Files that stay on the worker, each with the reason.
 pub(super) type Refused = Vec<(Output, String)>;
 
+/// Uploads the output files of one attempt, and refuses files that are unreadable or contain a secret.
 #[derive(Clone)]
 pub(super) struct Uploader {
     pub fetcher: BlobFetcher,
@@ -34,15 +35,15 @@ pub(super) struct Uploader {
 }
 
 impl Uploader {
-    /// Uploads a file as one blob, and adds it to the set. The inner error says why the file must stay.
+    /// Uploads a file as one blob, and adds the blob to the set. The inner error says why the file must stay.
     pub async fn add_entry(
         &self,
         file: &Output,
         set: &mut FileSet,
     ) -> Result<Result<(), String>, FetchError> {
         let uploader = self.clone();
-        let read = file.clone();
-        let blob = match blocking(move || uploader.read(&read, |_| Ok(()))).await {
+        let output = file.clone();
+        let blob = match blocking(move || uploader.read(&output, |_| Ok(()))).await {
             Ok(blob) => blob,
             Err(reason) => return Ok(Err(reason)),
         };
@@ -52,7 +53,7 @@ impl Uploader {
         Ok(Ok(()))
     }
 
-    /// Uploads files with a manifest, and adds that to the set. Reads the next chunk while one is sent.
+    /// Uploads files with a manifest, and adds the manifest to the set. Reads the next chunk while the previous chunk is sent.
     pub async fn add_packed(
         &self,
         files: Vec<Output>,

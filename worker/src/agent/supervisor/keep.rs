@@ -115,12 +115,12 @@ impl SlotSupervisors {
         };
         attempt.keeping = None;
         if let Some(AttemptEnd::Failed { failure, detail }) = &mut attempt.end {
-            match kept.filler {
-                Some(Filler::Itself) => {
+            match kept.full_disk_cause {
+                Some(Filler::OwnFiles) => {
                     let after_code = detail.find(':').unwrap_or(detail.len());
                     detail.insert_str(after_code, &format!(": {FILLED_DISK}"));
                 }
-                Some(Filler::Others) => {
+                Some(Filler::OtherFiles) => {
                     *failure = Failure::Io;
                     *detail = format!("other files have filled the worker's disk: {detail}");
                 }

@@ -4,18 +4,19 @@ use bonfire_domain::outputs::Standing;
 
 use super::*;
 
+/// The inputs of the rules that a test can change.
 struct Case {
     record: Record,
     facts: AttemptFacts,
-    terms: Terms,
+    policy: Terms,
     is_temporary: bool,
 }
 
-/// `files`: names and megabytes, the oldest first. In `expected`, `+` marks a large file, `-` a deleted one, `!` one that is left on the
-/// worker, and `?` one that waits.
+/// `files`: names and megabytes, the oldest first. In `expected`, `+` marks a large file, `-` a deleted file, `!` a file that is left on
+/// the worker, and `?` a file that waits.
 #[track_caller]
 fn check(change: impl Fn(&mut Case), files: &[(&str, u64)], expected: &str) {
-    let terms = Terms {
+    let policy = Terms {
         standing: Standing::Unknown,
         bytes_max: 100_000 * MB,
         room_bytes: u64::MAX,
@@ -30,15 +31,15 @@ fn check(change: impl Fn(&mut Case), files: &[(&str, u64)], expected: &str) {
     let mut case = Case {
         record: Record::default(),
         facts,
-        terms,
+        policy,
         is_temporary: false,
     };
     change(&mut case);
-    let files = (0..).zip(files).map(|(changed, (name, size))| Output {
+    let files = (0..).zip(files).map(|(modified, (name, size))| Output {
         name: (*name).to_owned(),
         path: name.into(),
         bytes: size * MB,
-        changed,
+        modified,
         role: match name.split_once('/').unwrap_or((name, "")) {
             ("saved", step) => Role::Saved(step.parse().unwrap()),
             ("shared", _) => Role::Shared,
@@ -50,12 +51,12 @@ fn check(change: impl Fn(&mut Case), files: &[(&str, u64)], expected: &str) {
     });
     let rules = Rules {
         record: &case.record,
-        terms: &case.terms,
+        policy: &case.policy,
         facts: &case.facts,
         prefix: "",
         is_temporary: case.is_temporary,
     };
-    let show = |(file, fate): (Output, Fate)| match fate {
+    let show = |(file, decision): (Output, Fate)| match decision {
         Fate::Store { is_large: false } => file.name,
         Fate::Store { is_large: true } => format!("+{}", file.name),
         Fate::Delete(_) => format!("-{}", file.name),
@@ -95,7 +96,7 @@ fn a_job_stores_weights_first_and_leaves_what_does_not_fit() {
         "!huge.pt out/2.pt out/1.pt runs/log -.cache/b .hydra/a",
     );
     let small = "!huge.pt out/2.pt !out/1.pt runs/log -.cache/b !.hydra/a";
-    check(|case| case.terms.room_bytes = 61 * MB, FILES, small);
+    check(|case| case.policy.room_bytes = 61 * MB, FILES, small);
     check(|case| case.facts.stored_bytes = 99_939 * MB, FILES, small);
     check(
         |case| case.facts.stored_files = FILES_MAX - 1,
