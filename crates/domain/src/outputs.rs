@@ -1,6 +1,6 @@
 //! What a worker and the coordinator tell each other about outputs: the files that an attempt of a program has written.
 //!
-//! A worker asks for the [`Terms`], uploads what they allow, and sends a [`Delivery`]. These are calls and not events, because a worker
+//! A worker asks for the [`OutputPolicy`], uploads what they allow, and sends a [`Delivery`]. These are calls and not events, because a worker
 //! must know the answer before it deletes a file, and because it may make them long after the attempt (decision 0044).
 
 mod manifest;
@@ -60,8 +60,8 @@ pub struct Inquiry {
 
 /// The response to an [`Inquiry`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Terms {
-    pub standing: Standing,
+pub struct OutputPolicy {
+    pub standing: WriterStatus,
     /// The operator's limit for an attempt whose spec has no `keep`.
     pub bytes_max: u64,
     /// What fits on the coordinator's disk.
@@ -72,7 +72,7 @@ pub struct Terms {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Standing {
+pub enum WriterStatus {
     /// The attempt belongs to another fleet, or to the time before a restore.
     Unknown,
     SweepDeleted,

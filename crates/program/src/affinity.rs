@@ -19,18 +19,18 @@ const CALLING_THREAD: Pid = Pid::from_raw(0);
 ///
 /// Each claim is a socket with an abstract name, which the kernel frees even if this process is killed.
 #[derive(Debug, Default)]
-pub struct Cores(Vec<(usize, UnixDatagram)>);
+pub struct ClaimedCores(Vec<(usize, UnixDatagram)>);
 
-impl Cores {
+impl ClaimedCores {
     /// Claims `count` cores. Claims none if there are not enough, and the kernel then places the program.
     ///
     /// - `has_gpu`: slots with and without a GPU share the cores separately, see [`machine::threads`].
     /// - `gpu_nodes`: the NUMA nodes of the GPUs.
-    pub fn claim(count: usize, has_gpu: bool, gpu_nodes: &[usize]) -> Cores {
+    pub fn claim(count: usize, has_gpu: bool, gpu_nodes: &[usize]) -> ClaimedCores {
         let allowed = allowed_cores();
         // With a quota of processor time, and in a pod, the machine is shared with other tenants whose claims cannot be seen.
         if count >= allowed.len() || machine::cores() < allowed.len() || machine::pod::is_pod() {
-            return Cores::default();
+            return ClaimedCores::default();
         }
         // Containers cannot see each other's claims either, so the host name decides at which core the search begins.
         let host = Digest::of(machine::host_name().unwrap_or_default().as_bytes());
@@ -40,15 +40,15 @@ impl Cores {
             host.0[0].into(),
         );
         let kind = if has_gpu { "gpu" } else { "cpu" };
-        Cores::claim_among(&format!("bonfire-{kind}-slots"), &cores, count, gpu_nodes)
+        ClaimedCores::claim_among(&format!("bonfire-{kind}-slots"), &cores, count, gpu_nodes)
     }
 
-    fn claim_among(pool: &str, cores: &[Core], count: usize, gpu_nodes: &[usize]) -> Cores {
+    fn claim_among(pool: &str, cores: &[Core], count: usize, gpu_nodes: &[usize]) -> ClaimedCores {
         let claim = |core: usize| {
             let name = SocketAddr::from_abstract_name(format!("{pool}/core-{core}")).ok()?;
             Some((core, UnixDatagram::bind_addr(&name).ok()?))
         };
-        Cores(topology::choose(cores, count, gpu_nodes, claim))
+        ClaimedCores(topology::choose(cores, count, gpu_nodes, claim))
     }
 
     pub fn numbers(&self) -> Vec<usize> {
@@ -112,7 +112,7 @@ mod tests {
         let pool = format!("test-{}", machine::random().unwrap());
         let mut running = Vec::new();
         for (count, nodes, expected) in trials {
-            let claimed = Cores::claim_among(&pool, &cores, *count, nodes);
+            let claimed = ClaimedCores::claim_among(&pool, &cores, *count, nodes);
             assert_eq!(claimed.numbers(), *expected);
             running.push(claimed);
         }
@@ -133,7 +133,7 @@ mod tests {
     fn a_core_has_one_owner_at_a_time() {
         let pool = format!("test-{}", machine::random().unwrap());
         let claim = |count| {
-            Cores::claim_among(&pool, &cores_without_topology(&[4, 5, 6, 7, 8]), count, &[])
+            ClaimedCores::claim_among(&pool, &cores_without_topology(&[4, 5, 6, 7, 8]), count, &[])
         };
         let first = claim(2);
         let second = claim(2);
@@ -149,7 +149,8 @@ mod tests {
         let last = allowed_cores().pop().unwrap();
         let mut command = Command::new("grep");
         command.args(["Cpus_allowed_list", "/proc/self/status"]);
-        Cores::claim_among(&pool, &cores_without_topology(&[last]), 1, &[]).restrict(&mut command);
+        ClaimedCores::claim_among(&pool, &cores_without_topology(&[last]), 1, &[])
+            .restrict(&mut command);
         let printed = String::from_utf8(command.output().unwrap().stdout).unwrap();
         assert_eq!(printed, format!("Cpus_allowed_list:\t{last}\n"));
     }

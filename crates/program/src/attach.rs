@@ -18,8 +18,8 @@ use bonfire_runtime::machine::sockets;
 use bonfire_runtime::protocol::attach::{CLIENT_AWAY_MAX, FromTrial, Open, Terminal};
 use nix::sys::signal::Signal;
 
-use crate::affinity::Cores;
-use crate::console::{Client, Console};
+use crate::affinity::ClaimedCores;
+use crate::console::{AttachedClientConnection, CommandConsole};
 use crate::poll::READ_INTERVAL;
 use crate::shells::is_shell;
 
@@ -30,24 +30,24 @@ const HANGUP_GRACE: Duration = Duration::from_secs(5);
 const NOT_REPEATED: &str = "it was interrupted, and an interactive job is never repeated";
 
 /// A client that has just connected, and what the client asks for in its first frame.
-type Request = (Arc<Client>, Open);
+type ClientRequest = (Arc<AttachedClientConnection>, Open);
 
 /// Accepts and serves the clients that attach to a running program.
 ///
 /// Helper threads read the first frame of each client. Only the attempt's thread acts on a request, so nothing starts after the end.
-pub(super) struct Clients {
-    request_sender: Sender<Request>,
-    request_receiver: Receiver<Request>,
-    served: Vec<std::sync::Weak<Client>>,
+pub(super) struct AttachedClients {
+    request_sender: Sender<ClientRequest>,
+    request_receiver: Receiver<ClientRequest>,
+    served: Vec<std::sync::Weak<AttachedClientConnection>>,
     /// The console of an interactive job, and the time at which the job's client was last seen.
-    job: Option<(Arc<Console>, Instant)>,
+    job: Option<(Arc<CommandConsole>, Instant)>,
     hung_up_at: Option<Instant>,
 }
 
-impl Clients {
-    pub fn new() -> Clients {
+impl AttachedClients {
+    pub fn new() -> AttachedClients {
         let (request_sender, request_receiver) = channel();
-        Clients {
+        AttachedClients {
             request_sender,
             request_receiver,
             served: Vec::new(),
@@ -60,12 +60,13 @@ impl Clients {
         self.job.iter().any(|(console, _)| console.has_terminal())
     }
 
-    fn next_request(&self, trial: &Trial<'_>) -> Option<Request> {
+    fn next_request(&self, trial: &Trial<'_>) -> Option<ClientRequest> {
         for socket in trial.inbox.take_clients() {
             let requests = self.request_sender.clone();
             // After an error, the client sees its stream end.
             let _ = Builder::new().spawn(move || {
-                Client::connect(&socket).map(|request| requests.send(request).is_ok())
+                AttachedClientConnection::connect(&socket)
+                    .map(|request| requests.send(request).is_ok())
             });
         }
         self.request_receiver.try_recv().ok()
@@ -77,7 +78,8 @@ impl Clients {
         while trial.requested_end().is_none() && since.elapsed() < CLIENT_AWAY_MAX {
             match self.next_request(trial) {
                 Some((client, Open::Job(terminal))) => {
-                    let (console, child) = Console::start(command, terminal.as_ref(), client)?;
+                    let (console, child) =
+                        CommandConsole::start(command, terminal.as_ref(), client)?;
                     self.job = Some((console, Instant::now()));
                     return Ok(child.id());
                 }
@@ -110,7 +112,7 @@ impl Clients {
                 client.send(&FromTrial::Refused(error.to_string()));
             }
         }
-        let Clients {
+        let AttachedClients {
             job: Some((console, last_seen)),
             hung_up_at,
             ..
@@ -168,7 +170,7 @@ pub struct AttachTarget<'a> {
     pub is_in_container: bool,
     pub variables: &'a Variables,
     pub work_folder: &'a Path,
-    pub cores: &'a Cores,
+    pub cores: &'a ClaimedCores,
     /// Lists the ids of the program's processes.
     pub processes: &'a dyn Fn() -> Vec<u32>,
 }
@@ -178,7 +180,7 @@ impl AttachTarget<'_> {
         &self,
         words: &[String],
         terminal: Option<&Terminal>,
-        client: Arc<Client>,
+        client: Arc<AttachedClientConnection>,
     ) -> io::Result<()> {
         let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         if self.is_in_container {
@@ -195,7 +197,7 @@ impl AttachTarget<'_> {
             .env_remove("BONFIRE_SAVES")
             .env_remove("MLFLOW_RUN_ID");
         self.cores.restrict(&mut command);
-        let (console, mut child) = Console::start(command, terminal, client)
+        let (console, mut child) = CommandConsole::start(command, terminal, client)
             .map_err(|error| io::Error::other(format!("cannot start {program:?}: {error}")))?;
         let wait = move || {
             let mut hung_up_at = None;
@@ -218,7 +220,7 @@ impl AttachTarget<'_> {
         Builder::new().spawn(wait).map(drop)
     }
 
-    fn forward(&self, port: u16, client: Arc<Client>) -> io::Result<()> {
+    fn forward(&self, port: u16, client: Arc<AttachedClientConnection>) -> io::Result<()> {
         let open: Vec<_> = (self.processes)()
             .into_iter()
             .flat_map(open_files)

@@ -25,23 +25,23 @@ use crate::poll::READ_INTERVAL;
 const CTRL_D: u8 = 4;
 
 /// The connection to an attached client, through a Unix socket of the agent.
-pub(super) struct Client {
+pub(super) struct AttachedClientConnection {
     pub stream: UnixStream,
     send_lock: Mutex<()>,
 }
 
 /// Relays the input and output of a command between its pseudo-terminal or pipes and the current client.
-pub(super) struct Console {
+pub(super) struct CommandConsole {
     /// `None` after the end of a pipe's input.
     input: Mutex<Option<File>>,
     terminal: Option<File>,
-    client: Mutex<Arc<Client>>,
+    client: Mutex<Arc<AttachedClientConnection>>,
     /// The number of outputs that are still open.
     open_outputs: AtomicUsize,
 }
 
-impl Client {
-    pub fn connect(socket: &BlobSocket) -> Option<(Arc<Client>, Open)> {
+impl AttachedClientConnection {
+    pub fn connect(socket: &BlobSocket) -> Option<(Arc<AttachedClientConnection>, Open)> {
         let mut stream =
             UnixStream::connect_addr(&SocketAddr::from_abstract_name(&socket.name).ok()?).ok()?;
         // Anybody can take the name of a socket that the agent has given up.
@@ -51,7 +51,7 @@ impl Client {
         (peer.pid() == nix::unistd::getppid().as_raw())
             .then(|| stream.write_all(&socket.secret.to_le_bytes()))?
             .ok()?;
-        let client = Arc::new(Client {
+        let client = Arc::new(AttachedClientConnection {
             stream,
             send_lock: Mutex::default(),
         });
@@ -78,14 +78,14 @@ impl Client {
     }
 }
 
-impl Console {
+impl CommandConsole {
     /// Starts a command in a new session.
     #[allow(unsafe_code)]
     pub fn start(
         mut command: Command,
         terminal: Option<&Terminal>,
-        client: Arc<Client>,
-    ) -> io::Result<(Arc<Console>, Child)> {
+        client: Arc<AttachedClientConnection>,
+    ) -> io::Result<(Arc<CommandConsole>, Child)> {
         let (input, outputs): (OwnedFd, Vec<OwnedFd>) = if let Some(terminal) = terminal {
             let master = pty::posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)?;
             pty::grantpt(&master).and_then(|()| pty::unlockpt(&master))?;
@@ -123,7 +123,7 @@ impl Console {
                 Ok(())
             });
         }
-        let console = Arc::new(Console {
+        let console = Arc::new(CommandConsole {
             terminal: terminal
                 .map(|_| input.try_clone().map(File::from))
                 .transpose()?,
@@ -151,7 +151,10 @@ impl Console {
     }
 
     /// Connects this client to the command, and disconnects the previous client.
-    pub fn serve(self: &Arc<Console>, client: Arc<Client>) -> io::Result<()> {
+    pub fn serve(
+        self: &Arc<CommandConsole>,
+        client: Arc<AttachedClientConnection>,
+    ) -> io::Result<()> {
         client.send(&FromTrial::Ready);
         let console = Arc::clone(self);
         let earlier = std::mem::replace(&mut *lock(&self.client), Arc::clone(&client));
@@ -214,7 +217,7 @@ impl Console {
         }
     }
 
-    fn client(&self) -> Arc<Client> {
+    fn client(&self) -> Arc<AttachedClientConnection> {
         Arc::clone(&lock(&self.client))
     }
 }

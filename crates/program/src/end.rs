@@ -18,16 +18,16 @@ use bonfire_runtime::machine::process::tree;
 use bonfire_runtime::protocol::frames::ExecutorOrder;
 use nix::sys::signal::Signal;
 
-use self::stop::{Action, Facts, Stop};
-use self::writing::Writing;
+use self::stop::{ProgramObservation, ProgramShutdown, ShutdownAction};
+use self::writing::LargeWriteDetector;
 use crate::poll::READ_INTERVAL;
-use crate::save::lag::Value;
-use crate::save::watch::{Activity, Exit};
-use crate::shells::Shells;
+use crate::save::lag::ValueToSave;
+use crate::save::watch::{CheckpointActivity, ProgramExitKind};
+use crate::shells::SuspendedShells;
 use crate::start::child::signal_delay;
 use crate::start::running::RunningProgram;
 use crate::start::warn_of_lost_files;
-use crate::team::{CHECK_INTERVAL, Team};
+use crate::team::{CHECK_INTERVAL, TeamMembership};
 
 /// How long after the order to end a worker other than the first may take to begin a checkpoint. Only the first worker sees the values.
 const MEMBER_SAVE_BEGIN: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ pub fn wait(running: RunningProgram<'_>) -> AttemptEnd {
     let folder = &running.folder;
     let copies = trial.begin.spool.join("copies");
     let mut write_detector =
-        Writing::new(vec![folder.private.clone(), folder.saves.clone(), copies]);
+        LargeWriteDetector::new(vec![folder.private.clone(), folder.saves.clone(), copies]);
     write_detector.follows_open_files = folder.is_in_place();
     let supervisor = ProgramSupervisor {
         trial,
@@ -55,7 +55,7 @@ pub fn wait(running: RunningProgram<'_>) -> AttemptEnd {
 struct ProgramSupervisor<'a> {
     trial: &'a Trial<'a>,
     running: RunningProgram<'a>,
-    write_detector: Writing,
+    write_detector: LargeWriteDetector,
     /// Whether another worker of the attempt is gone. Known once the last checkpoints are written.
     misses_worker: bool,
 }
@@ -76,7 +76,8 @@ impl ProgramSupervisor<'_> {
                 .then_some(false)
                 .or_else(|| was_ended().then_some(true))
         };
-        let mut stop = stop.or_else(|| save().map(|save| Stop::new(save, Instant::now())));
+        let mut stop =
+            stop.or_else(|| save().map(|save| ProgramShutdown::new(save, Instant::now())));
         if let Some(stop) = &mut stop {
             self.wait_for_children(stop, &status);
         }
@@ -89,15 +90,15 @@ impl ProgramSupervisor<'_> {
         {
             self.trial.outbox.warn("lost-files", &text);
         }
-        self.running.child.kill_rest();
+        self.running.child.kill_remaining_processes();
         if self.note_container_stop() {
-            stop.get_or_insert_with(|| Stop::new(true, Instant::now()));
+            stop.get_or_insert_with(|| ProgramShutdown::new(true, Instant::now()));
         }
         let lines = self.running.child.finish_log();
         self.store_the_rest(&status, stop.as_ref());
         self.running.child.finish_container();
         if self.running.folder.is_in_place() && self.trial.is_reporter() {
-            self.running.move_out();
+            self.running.collect_outputs();
         }
         let end = match stop {
             Some(_)
@@ -122,9 +123,9 @@ impl ProgramSupervisor<'_> {
     }
 
     /// Returns when the program has ended, with the state of the shutdown if the program was told to stop.
-    fn follow(&mut self) -> Option<Stop> {
-        let mut stop: Option<Stop> = None;
-        let mut shells: Option<Shells> = None;
+    fn follow(&mut self) -> Option<ProgramShutdown> {
+        let mut stop: Option<ProgramShutdown> = None;
+        let mut shells: Option<SuspendedShells> = None;
         while !self.running.child.has_ended(self.trial) {
             self.note_container_stop();
             self.running.serve_clients();
@@ -149,23 +150,23 @@ impl ProgramSupervisor<'_> {
                     stop.await_middle_of_epoch(self.running.saver.lag());
                 }
                 match stop.decide(&self.facts(stop)) {
-                    Action::Wait => {}
+                    ShutdownAction::Wait => {}
                     // For programs that do not check whether the file exists.
-                    Action::Terminate => {
+                    ShutdownAction::Terminate => {
                         self.running.interrupt();
                         shells = self.running.child.program().and_then(|program| {
-                            Shells::terminate(program, self.running.clients.has_terminal())
+                            SuspendedShells::terminate(program, self.running.clients.has_terminal())
                         });
                         if shells.is_none() {
                             self.running.child.signal(Signal::SIGTERM);
                         }
                     }
-                    Action::Kill { after } => {
+                    ShutdownAction::Kill { after } => {
                         eprintln!("it did not end within {} s and is killed", after.as_secs());
                         self.running.child.signal(Signal::SIGKILL);
                     }
                 }
-                if let Some(is_clean) = shells.as_ref().and_then(Shells::have_ended_well) {
+                if let Some(is_clean) = shells.as_ref().and_then(SuspendedShells::have_ended_well) {
                     stop.have_commands_ended_well = is_clean;
                     shells = None;
                 }
@@ -190,9 +191,9 @@ impl ProgramSupervisor<'_> {
         is_stopped
     }
 
-    fn begin_stop(&mut self, save: bool) -> Stop {
+    fn begin_stop(&mut self, save: bool) -> ProgramShutdown {
         let now = Instant::now();
-        let mut stop = Stop::new(save, now);
+        let mut stop = ProgramShutdown::new(save, now);
         if !save || self.running.is_past_rung() {
             return stop;
         }
@@ -203,7 +204,7 @@ impl ProgramSupervisor<'_> {
         let follows =
             self.running.team.is_some() && !self.running.program.checkpoint_files.is_empty();
         if !self.trial.is_reporter() && !follows && self.trial.spec.objective.stop_at.is_some() {
-            awaited = Some(Value {
+            awaited = Some(ValueToSave {
                 step: 0,
                 epoch: self.running.reports.current_position().epoch,
                 save_by: now + MEMBER_SAVE_BEGIN,
@@ -213,15 +214,15 @@ impl ProgramSupervisor<'_> {
         stop
     }
 
-    fn facts(&mut self, stop: &Stop) -> Facts {
-        let Activity {
+    fn facts(&mut self, stop: &ProgramShutdown) -> ProgramObservation {
+        let CheckpointActivity {
             is_pending,
             is_in_background,
             last_write,
         } = self.running.saver.checkpoint_activity();
         let is_pending = is_pending || (is_in_background && self.running.is_past_rung());
         let needs_scan = stop.save && (is_pending || stop.depends_on_writing());
-        Facts {
+        ProgramObservation {
             last_write: needs_scan
                 .then(|| self.write_detector.last_write().max(last_write))
                 .flatten(),
@@ -235,7 +236,11 @@ impl ProgramSupervisor<'_> {
             },
             is_pending,
             save_delay: self.running.saver.lag().delay,
-            follows_first: self.running.team.as_ref().is_some_and(Team::follows_first),
+            follows_first: self
+                .running
+                .team
+                .as_ref()
+                .is_some_and(TeamMembership::follows_first),
             has_outside_signal: self.has_outside_signal(),
         }
     }
@@ -246,12 +251,12 @@ impl ProgramSupervisor<'_> {
     }
 
     /// A signal may end a launcher or a shell before its command, which may still be saving.
-    fn wait_for_children(&mut self, stop: &mut Stop, status: &io::Result<ExitStatus>) {
+    fn wait_for_children(&mut self, stop: &mut ProgramShutdown, status: &io::Result<ExitStatus>) {
         if stop.may_signal(Instant::now(), self.has_outside_signal()) {
-            tree::signal_topmost(&self.running.child.rest(), Signal::SIGTERM);
+            tree::signal_topmost(&self.running.child.remaining_processes(), Signal::SIGTERM);
         }
         let is_by_signal = status.as_ref().is_ok_and(|status| status.code().is_none());
-        while !self.running.child.rest().is_empty() {
+        while !self.running.child.remaining_processes().is_empty() {
             let may_save = stop.save && is_by_signal && self.trial.requested_end() != Some(false);
             if stop.expire(&self.facts(stop), may_save) {
                 return;
@@ -263,19 +268,21 @@ impl ProgramSupervisor<'_> {
     }
 
     /// Reports the last values, and writes the last checkpoints. All processes of the program must have ended.
-    fn store_the_rest(&mut self, status: &io::Result<ExitStatus>, stop: Option<&Stop>) {
+    fn store_the_rest(&mut self, status: &io::Result<ExitStatus>, stop: Option<&ProgramShutdown>) {
         if sigterm::is_received() {
             self.running.interrupt();
         }
         let code = status.as_ref().ok().and_then(ExitStatus::code);
         let is_signalled = sigterm::is_received() || stop.is_some_and(|stop| stop.is_signalled);
         let exit = match code {
-            Some(0) => Exit::Clean,
-            _ if !is_signalled || stop.is_some_and(|stop| stop.is_expired) => Exit::Failed,
+            Some(0) => ProgramExitKind::Clean,
+            _ if !is_signalled || stop.is_some_and(|stop| stop.is_expired) => {
+                ProgramExitKind::Failed
+            }
             // The usual exit code of a handler that has done its work.
-            Some(code) if code == 128 + libc::SIGTERM => Exit::Clean,
-            _ if stop.is_some_and(|stop| stop.have_commands_ended_well) => Exit::Clean,
-            _ => Exit::AfterSignal,
+            Some(code) if code == 128 + libc::SIGTERM => ProgramExitKind::Clean,
+            _ if stop.is_some_and(|stop| stop.have_commands_ended_well) => ProgramExitKind::Clean,
+            _ => ProgramExitKind::AfterSignal,
         };
         // For example, the agent has killed the program at `limits.no_progress`.
         if code != Some(0) && !self.running.is_past_rung() {
@@ -294,7 +301,7 @@ impl ProgramSupervisor<'_> {
             .running
             .team
             .as_ref()
-            .is_some_and(Team::awaits_programs)
+            .is_some_and(TeamMembership::awaits_programs)
         {
             self.running.save_watched(None);
             self.trial.report_progress();

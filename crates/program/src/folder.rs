@@ -19,14 +19,14 @@ use serde::{Deserialize, Serialize};
 /// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. The folder's files become further parts of the checkpoint, and are
 /// restored to the same paths in the working directory.
 pub(super) const BESIDE: &str = ".beside";
-/// Name of the file in [`BESIDE`] that contains an [`Origin`].
+/// Name of the file in [`BESIDE`] that contains an [`CheckpointOrigin`].
 const ORIGIN_FILE: &str = ".bonfire-checkpoint.json";
 
 /// Metadata stored with a checkpoint that `checkpoint.files` names: where the program has written the checkpoint, and what the next start
 /// needs to know about the earlier starts. Paths are relative to the working directory.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Origin {
+pub(super) struct CheckpointOrigin {
     pub path: PathBuf,
     /// The best checkpoint so far, and its value.
     pub best: Option<(PathBuf, f64)>,
@@ -35,7 +35,7 @@ pub(super) struct Origin {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub delays: Option<Delays>,
+    pub delays: Option<CheckpointDelays>,
     /// What `timeline.rs` has learned of the training loop. A start with one epoch left cannot learn that again.
     pub loop_sites: BTreeSet<i64>,
     pub usual_values: Option<usize>,
@@ -47,26 +47,26 @@ pub(super) struct Origin {
 
 /// The delays between a checkpoint and the program's related writes and reports.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Delays {
+pub(super) struct CheckpointDelays {
     /// The time until the program began further files.
     pub further: Duration,
     /// The time until the program reported the checkpoint's value, if the value came after the checkpoint.
     pub validation: Option<Duration>,
 }
 
-impl Origin {
+impl CheckpointOrigin {
     pub fn write(&self, beside: &Path) -> io::Result<()> {
         fs::create_dir_all(beside)?;
         fs::write(beside.join(ORIGIN_FILE), serde_json::to_vec(self)?)
     }
 
     /// Reads and deletes the restored file, if there is one.
-    fn take(beside: &Path) -> io::Result<Option<Origin>> {
+    fn take(beside: &Path) -> io::Result<Option<CheckpointOrigin>> {
         let Ok(json) = fs::read(beside.join(ORIGIN_FILE)) else {
             return Ok(None);
         };
         fs::remove_file(beside.join(ORIGIN_FILE))?;
-        let is_inside = |origin: &Origin| {
+        let is_inside = |origin: &CheckpointOrigin| {
             origin.path.file_name().is_some()
                 && origin.parent.iter().all(|p| origin.path.starts_with(p))
                 && origin
@@ -82,7 +82,7 @@ impl Origin {
 }
 
 /// The paths of the files and folders that a program uses in one attempt. All but the working directory are in the attempt's spool folder.
-pub(super) struct Folder {
+pub(super) struct AttemptFolder {
     /// Working directory of the program.
     pub work: PathBuf,
     /// Equals `work`, unless the program runs in the user's folder. Of the two, bonfire only writes to `private`.
@@ -105,10 +105,10 @@ pub(super) struct Folder {
     shared_work_lock: Option<File>,
 }
 
-impl Folder {
+impl AttemptFolder {
     /// Creates empty folders. `trial_dir`: the folder that holds the working directory. The agent has moved earlier files away.
-    pub fn make(spool: &Path, trial_dir: &Path) -> io::Result<Folder> {
-        let folder = Folder {
+    pub fn make(spool: &Path, trial_dir: &Path) -> io::Result<AttemptFolder> {
+        let folder = AttemptFolder {
             work: work_folder(trial_dir),
             private: work_folder(trial_dir),
             params: spool.join("params.json"),
@@ -181,10 +181,10 @@ impl Folder {
 
     /// Returns the unpacked file or folder, or the enclosing folder if there are several. A checkpoint that has an origin is
     /// moved back to the original path.
-    pub fn place_checkpoint(&self) -> io::Result<(PathBuf, Option<Origin>)> {
+    pub fn place_checkpoint(&self) -> io::Result<(PathBuf, Option<CheckpointOrigin>)> {
         let unpacked = self.spool.join(UNPACKED);
         let beside = self.spool.join(UNPACKED_BESIDE);
-        let origin = Origin::take(&beside)?;
+        let origin = CheckpointOrigin::take(&beside)?;
         if beside.exists() {
             move_into(&beside, &self.work)?;
         }
@@ -270,7 +270,8 @@ mod tests {
     #[test]
     fn programs_can_copy_checkpoints_at_once() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::make(&dir.path().join("spool"), &dir.path().join("trial")).unwrap();
+        let folder =
+            AttemptFolder::make(&dir.path().join("spool"), &dir.path().join("trial")).unwrap();
         fs::write(folder.saves.join("model"), "weights").unwrap();
     }
 }

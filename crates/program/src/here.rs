@@ -13,27 +13,27 @@ use bonfire_runtime::protocol::spool::{RIVAL, Version, stamp_of, versions_below}
 use ignore::WalkBuilder;
 use ignore::gitignore::GitignoreBuilder;
 
-use crate::folder::Folder;
+use crate::folder::AttemptFolder;
 
 /// The size and the time of each file, by path in the user's folder.
-type Matches = BTreeMap<PathBuf, (u64, i128)>;
+type FileFingerprints = BTreeMap<PathBuf, (u64, i128)>;
 
 /// The version of each file, by path in the private folder.
-type Versions = BTreeMap<String, Version>;
+type FileVersions = BTreeMap<String, Version>;
 
 /// A snapshot of the files at the start of the program. A comparison at the end shows which files the program has written.
 #[derive(Default)]
-pub(super) struct Earlier {
+pub(super) struct InitialFiles {
     /// The matches of `keep` that this trial has not written.
-    pub keep_matches: Matches,
+    pub keep_matches: FileFingerprints,
     /// The files in the private folder.
-    pub restored: Versions,
+    pub restored: FileVersions,
 }
 
-impl Earlier {
+impl InitialFiles {
     /// The files that the program has written into the private folder. Scripts do that by saving beside the path of `{resume}`.
-    fn stray_files(&self, folder: &Folder) -> Versions {
-        let mut files: Versions = versions_below(&folder.private).into_iter().collect();
+    fn stray_files(&self, folder: &AttemptFolder) -> FileVersions {
+        let mut files: FileVersions = versions_below(&folder.private).into_iter().collect();
         files.retain(|name, version| {
             self.restored.get(name) != Some(version) && !name.starts_with(RIVAL)
         });
@@ -42,7 +42,7 @@ impl Earlier {
 }
 
 /// The files that `keep` names.
-pub(super) fn keep_matches(work: &Path, keep: &[String]) -> io::Result<Matches> {
+pub(super) fn keep_matches(work: &Path, keep: &[String]) -> io::Result<FileFingerprints> {
     let mut patterns = GitignoreBuilder::new(".");
     let mut roots = std::collections::BTreeSet::new();
     for pattern in keep {
@@ -96,8 +96,8 @@ pub(super) fn keep_matches(work: &Path, keep: &[String]) -> io::Result<Matches> 
 pub(super) fn collect_outputs(
     trial: &Trial<'_>,
     keep: Option<&[String]>,
-    folder: &Folder,
-    initial_files: &Earlier,
+    folder: &AttemptFolder,
+    initial_files: &InitialFiles,
 ) {
     if let Some(name) = initial_files.stray_files(folder).keys().next() {
         let label = &trial.begin.order.label;
@@ -115,7 +115,11 @@ pub(super) fn collect_outputs(
 }
 
 /// Copies the matches of `keep` that have changed, so that the copies become artifacts.
-fn copy_kept(folder: &Folder, keep: &[String], initial_files: &Earlier) -> io::Result<()> {
+fn copy_kept(
+    folder: &AttemptFolder,
+    keep: &[String],
+    initial_files: &InitialFiles,
+) -> io::Result<()> {
     let stray_files = initial_files.stray_files(folder);
     let mut result = Ok(());
     for (name, _) in keep_matches(&folder.work, keep)?

@@ -27,13 +27,13 @@ use bonfire_runtime::protocol::frames::LocalProgram;
 use nix::sys::prctl::{set_child_subreaper, set_pdeathsig};
 use nix::sys::signal::Signal;
 
-use self::start::preloader::{IDLE_MAX, Preloader};
+use self::start::preloader::{IDLE_MAX, PythonPreloader};
 
 /// Runs the programs of one executor, one attempt at a time.
 #[derive(Default)]
 pub struct ProgramRunner {
     /// Set if the last attempt ran a Python function.
-    preloader: Option<Preloader>,
+    preloader: Option<PythonPreloader>,
 }
 
 impl ProgramRunner {
@@ -53,7 +53,7 @@ impl ProgramRunner {
         let _ = set_pdeathsig(None);
         // Podman's monitor must not become a descendant: if the monitor is killed, nobody removes the container.
         let _ = set_child_subreaper(!local.is_detached());
-        Preloader::select(&mut self.preloader, trial, program, local);
+        PythonPreloader::select(&mut self.preloader, trial, program, local);
         let running = start::start(trial, program, sweep, local, self.preloader.as_mut());
         let end = running.map_or_else(|end| end, end::wait);
         let end = match end {

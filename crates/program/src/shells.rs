@@ -20,7 +20,7 @@ const STOP_MAX: Duration = Duration::from_secs(1);
 
 /// Shells that are suspended with SIGSTOP while their commands handle SIGTERM. The shells get SIGTERM when this value is dropped.
 #[derive(Default)]
-pub struct Shells {
+pub struct SuspendedShells {
     stopped: Vec<u32>,
     commands: Vec<u32>,
     /// Set if the kernel would show 0 as the exit code of a command, because the command belongs to another user.
@@ -29,10 +29,10 @@ pub struct Shells {
     has_terminal: bool,
 }
 
-impl Shells {
+impl SuspendedShells {
     /// Sends SIGTERM to the commands of a program. `None` if the program is not a shell, or handles the signal itself.
-    pub fn terminate(program: u32, has_terminal: bool) -> Option<Shells> {
-        let mut shells = Shells::default();
+    pub fn terminate(program: u32, has_terminal: bool) -> Option<SuspendedShells> {
+        let mut shells = SuspendedShells::default();
         shells.has_terminal = has_terminal;
         is_plain_shell(program, has_terminal).then(|| shells.stop(program))?;
         for pid in &shells.commands {
@@ -76,7 +76,7 @@ impl Shells {
     }
 }
 
-impl Drop for Shells {
+impl Drop for SuspendedShells {
     fn drop(&mut self) {
         // A shell that was killed meanwhile may have lost its id to another process.
         self.stopped
@@ -137,7 +137,7 @@ mod tests {
             let mut output = BufReader::new(shell.stdout.take().unwrap());
             let mut text = String::new();
             output.read_line(&mut text).unwrap();
-            let shells = Shells::terminate(shell.id(), false).unwrap();
+            let shells = SuspendedShells::terminate(shell.id(), false).unwrap();
             while shells.have_ended_well().is_none() {
                 std::thread::sleep(CHECK_INTERVAL);
             }

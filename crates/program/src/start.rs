@@ -29,26 +29,26 @@ use bonfire_runtime::machine::process::tree::kill_descendants;
 use bonfire_runtime::protocol::frames::LocalProgram;
 use nix::sys::signal::Signal;
 
-use self::child::{Child, decide_end};
-use self::container::Launcher;
-use self::preloader::Preloader;
+use self::child::{ChildProcess, decide_end};
+use self::container::ContainerLauncher;
+use self::preloader::PythonPreloader;
 use self::running::RunningProgram;
-use crate::affinity::Cores;
-use crate::attach::Clients;
+use crate::affinity::ClaimedCores;
+use crate::attach::AttachedClients;
 use crate::error::io_failed;
-use crate::folder::{Folder, Origin};
+use crate::folder::{AttemptFolder, CheckpointOrigin};
 use crate::poll::READ_INTERVAL;
-use crate::report::hook::Hook;
-use crate::report::printed::Printed;
+use crate::report::hook::PythonHook;
+use crate::report::printed::PrintedMetricsRecorder;
 use crate::report::reader::ReportReader;
-use crate::report::sources::{Sources, first_printed_epoch};
+use crate::report::sources::{ReportSources, first_printed_epoch};
 use crate::save::saver::CheckpointSaver;
-use crate::save::shards::Shards;
-use crate::save::watch::{self, Watcher};
-use crate::save::watched::Watched;
-use crate::team::link::Link;
-use crate::team::machines::Machine;
-use crate::team::{Phase, Team};
+use crate::save::shards::CheckpointWriter;
+use crate::save::watch::{self, CheckpointWatcher};
+use crate::save::watched::WatchedCheckpoints;
+use crate::team::link::MemberLink;
+use crate::team::machines::ColocatedMembers;
+use crate::team::{LinkCancellation, TeamMembership};
 
 pub(super) use self::container::warn_of_lost_files;
 
@@ -58,12 +58,12 @@ const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
 const RESUME: &str = "BONFIRE_RESUME";
 
 /// Collects the folder, variables and secrets of a program while one attempt prepares to start the program.
-struct Launch<'a> {
+struct ProgramLaunch<'a> {
     trial: &'a Trial<'a>,
     program: &'a Program,
     local: &'a LocalProgram,
-    folder: Folder,
-    machine: Machine,
+    folder: AttemptFolder,
+    machine: ColocatedMembers,
     variables: Variables,
     /// The variables that the spec names, with the values from before bonfire added its own variables.
     spec_variables: Variables,
@@ -79,9 +79,9 @@ pub(super) fn start<'a>(
     program: &'a Program,
     sweep: &Spec,
     local: &LocalProgram,
-    preloader: Option<&mut Preloader>,
+    preloader: Option<&mut PythonPreloader>,
 ) -> Result<RunningProgram<'a>, AttemptEnd> {
-    let mut launch = Launch::new(trial, program, local)?;
+    let mut launch = ProgramLaunch::new(trial, program, local)?;
     let environment = launch.set_up()?;
     let image = program.image.as_deref().map(|name| launch.image(name));
     let image = image.transpose()?;
@@ -126,7 +126,7 @@ pub(super) fn start<'a>(
         .as_ref()
         .is_some_and(|connections| connections.all_upload);
     let group = connections.map(|connections| connections.group);
-    let shards = Shards::start(
+    let shards = CheckpointWriter::start(
         trial,
         launch.folder.shards.clone(),
         group,
@@ -138,9 +138,9 @@ pub(super) fn start<'a>(
         .watch(command, origin, link)
         .map_err(io_failed("watch checkpoint.files"))?;
     let variables = &mut launch.variables.0;
-    let sources = Sources::prepare(trial, program, sweep, &launch.folder, variables);
+    let sources = ReportSources::prepare(trial, program, sweep, &launch.folder, variables);
     launch.warn_of_overwritten();
-    let cores = Cores::claim(
+    let cores = ClaimedCores::claim(
         local.threads,
         trial.spec.resources.gpu > 0.0,
         &local.gpu_nodes,
@@ -151,8 +151,8 @@ pub(super) fn start<'a>(
     };
     command.current_dir(&launch.folder.work);
     cores.restrict(&mut command);
-    let hook = watched.as_ref().and_then(Watched::hook).cloned();
-    let mut clients = Clients::new();
+    let hook = watched.as_ref().and_then(WatchedCheckpoints::hook).cloned();
+    let mut clients = AttachedClients::new();
     let child = launch.spawn(command, launcher, preloader, &cores, hook, &mut clients)?;
     let from = trial.begin.order.from.as_ref();
     trial.report_started(from.map_or(0, |from| from.step));
@@ -184,12 +184,12 @@ pub(super) fn start<'a>(
     })
 }
 
-impl<'a> Launch<'a> {
+impl<'a> ProgramLaunch<'a> {
     fn new(
         trial: &'a Trial<'a>,
         program: &'a Program,
         local: &'a LocalProgram,
-    ) -> Result<Launch<'a>, AttemptEnd> {
+    ) -> Result<ProgramLaunch<'a>, AttemptEnd> {
         let variables = Variables::new(program, &worker_variables(), local.threads);
         let mut variables = variables.map_err(|name| {
             let kind = if program.secrets.contains(&name) {
@@ -216,7 +216,7 @@ impl<'a> Launch<'a> {
             .find(|(name, _)| name == MLFLOW_URI);
         secrets.extend(uri.map(|(_, uri)| uri.clone()));
         secrets.extend(local.data_address.clone());
-        let folder = Folder::make(&trial.begin.spool, &local.trial_dir);
+        let folder = AttemptFolder::make(&trial.begin.spool, &local.trial_dir);
         let folder = folder.map_err(io_failed("make the trial's folder"))?;
         set_path(&mut variables, "BONFIRE_PARAMS", &folder.params);
         set_path(&mut variables, METRICS, &folder.metrics);
@@ -225,12 +225,12 @@ impl<'a> Launch<'a> {
         if program.image.is_none() {
             variables.add_import_path(&local.worker_dir);
         }
-        Ok(Launch {
+        Ok(ProgramLaunch {
             trial,
             program,
             local,
             folder,
-            machine: Machine::alone(),
+            machine: ColocatedMembers::alone(),
             variables,
             spec_variables,
             secrets,
@@ -262,14 +262,15 @@ impl<'a> Launch<'a> {
     fn watch(
         &self,
         command: &[String],
-        restored: Option<Origin>,
-        link: Option<(Link, Phase)>,
-    ) -> io::Result<(Option<Watched>, Option<Team>)> {
+        restored: Option<CheckpointOrigin>,
+        link: Option<(MemberLink, LinkCancellation)>,
+    ) -> io::Result<(Option<WatchedCheckpoints>, Option<TeamMembership>)> {
         let trial = self.trial;
         let program = self.program;
         // Otherwise the members needed the link only to restore the checkpoint.
         let link = link.filter(|_| self.is_shared() || !program.checkpoint_files.is_empty());
-        let team = |service| link.map(|(link, phase)| Team::start(trial, link, phase, service));
+        let team =
+            |service| link.map(|(link, phase)| TeamMembership::start(trial, link, phase, service));
         if program.checkpoint_files.is_empty() {
             return Ok((None, team(None).transpose()?));
         }
@@ -296,17 +297,17 @@ impl<'a> Launch<'a> {
             .member
             .as_ref()
             .map_or(1, |member| member.members);
-        let watcher = Watcher::start(
+        let watcher = CheckpointWatcher::start(
             trial,
             program,
             &self.folder,
             restored,
             is_detached,
-            team.as_ref().map(Team::handle),
+            team.as_ref().map(TeamMembership::handle),
             processes_per_member.saturating_mul(members.into()),
         )?;
         let from = trial.begin.order.from.as_ref();
-        let watched = Watched::new(watcher, from.map(|from| from.step));
+        let watched = WatchedCheckpoints::new(watcher, from.map(|from| from.step));
         Ok((Some(watched), team))
     }
 
@@ -336,15 +337,15 @@ impl<'a> Launch<'a> {
     fn spawn(
         &self,
         command: Command,
-        launcher: Option<Launcher>,
-        preloader: Option<&mut Preloader>,
-        cores: &Cores,
-        hook: Option<Hook>,
-        clients: &mut Clients,
-    ) -> Result<Child, AttemptEnd> {
+        launcher: Option<ContainerLauncher>,
+        preloader: Option<&mut PythonPreloader>,
+        cores: &ClaimedCores,
+        hook: Option<PythonHook>,
+        clients: &mut AttachedClients,
+    ) -> Result<ChildProcess, AttemptEnd> {
         let metrics = PrintedMetrics::new(&self.program.metrics);
         let metrics = metrics.map_err(|e| failed(Failure::Unusable, e))?;
-        let mut printed = Printed::new(
+        let mut printed = PrintedMetricsRecorder::new(
             metrics,
             first_printed_epoch(self.trial, self.program),
             &self.trial.spec.objective.metric,
@@ -363,7 +364,7 @@ impl<'a> Launch<'a> {
         let trial = self.trial;
         let secrets = self.secrets.clone();
         let started = match preloader {
-            _ if self.program.console => Child::start_with(
+            _ if self.program.console => ChildProcess::start_with(
                 |_| clients.start_job(trial, command),
                 None,
                 trial,
@@ -380,9 +381,9 @@ impl<'a> Launch<'a> {
                         &output,
                     )
                 };
-                Child::start_with(fork, None, trial, secrets, on_line)
+                ChildProcess::start_with(fork, None, trial, secrets, on_line)
             }
-            None => Child::start(command, launcher, trial, secrets, on_line),
+            None => ChildProcess::start(command, launcher, trial, secrets, on_line),
         };
         started.map_err(|e| match trial.requested_end() {
             Some(save) => AttemptEnd::on_order(save),
@@ -406,7 +407,7 @@ fn run_to_end(
     secrets: &[String],
     on_wait: impl Fn(),
 ) -> Result<(), String> {
-    let child = Child::start(command, None, trial, secrets.to_vec(), |_| {});
+    let child = ChildProcess::start(command, None, trial, secrets.to_vec(), |_| {});
     let mut child = child.map_err(|e| e.to_string())?;
     while !child.has_ended(trial) {
         if trial.requested_end().is_some() {

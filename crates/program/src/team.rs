@@ -17,7 +17,7 @@ use bonfire_runtime::executor::inbox::Inbox;
 use bonfire_runtime::executor::trial::Trial;
 use serde::{Deserialize, Serialize};
 
-use self::link::{Link, decode, encode};
+use self::link::{MemberLink, decode, encode};
 
 /// Maximum time between two exchanges of the states.
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(50);
@@ -27,7 +27,7 @@ const ORDER_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The state of a member's program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum State {
+enum MemberProgramState {
     Running,
     /// The program must end, but may still finish a checkpoint.
     Ending,
@@ -39,60 +39,65 @@ enum State {
 }
 
 /// A callback with which a member answers the questions of the first member.
-pub type Service = Box<dyn FnMut(&[u8]) -> io::Result<Vec<u8>> + Send>;
+pub type QuestionHandler = Box<dyn FnMut(&[u8]) -> io::Result<Vec<u8>> + Send>;
 /// An encoded question of the first member, and the channel that gets the other members' answers.
-type Question = (Vec<u8>, Sender<Vec<Vec<u8>>>);
+type QueuedQuestion = (Vec<u8>, Sender<Vec<Vec<u8>>>);
 
-/// Shared flags that decide when the blocking calls of a [`Link`] are cancelled. The rule changes when the program starts.
+/// Shared flags that decide when the blocking calls of a [`MemberLink`] are cancelled. The rule changes when the program starts.
 #[derive(Clone, Default)]
-pub struct Phase {
+pub struct LinkCancellation {
     has_started: Arc<AtomicBool>,
     is_over: Arc<AtomicBool>,
 }
 
 /// This member's part in an attempt with several members: shares the state of the local program, and waits for the other members at
 /// the end. Dropping the value closes the connections.
-pub struct Team {
-    handle: Handle,
-    phase: Phase,
+pub struct TeamMembership {
+    handle: TeamHandle,
+    phase: LinkCancellation,
 }
 
 /// Lets any thread read the members' states and send questions to the other members.
 #[derive(Clone)]
-pub struct Handle {
+pub struct TeamHandle {
     rank: usize,
-    status: Arc<Mutex<Board>>,
-    questions: Sender<Question>,
+    status: Arc<Mutex<TeamStatus>>,
+    questions: Sender<QueuedQuestion>,
 }
 
 /// What this member knows about the programs of all members.
-struct Board {
+struct TeamStatus {
     /// By rank.
-    states: Vec<State>,
+    states: Vec<MemberProgramState>,
     /// Whether a member has left. The states are not updated after that.
     is_broken: bool,
     /// When this member was told to end.
     told_to_end_at: Option<Instant>,
 }
 
-impl State {
+impl MemberProgramState {
     /// `is_told`: whether the program had to end. The first member may miss the short time between a signal and the end.
-    fn after_end(self, is_success: bool, is_told: bool) -> State {
-        if self == State::Signalled || (is_told && !is_success) {
-            State::Interrupted
+    fn after_end(self, is_success: bool, is_told: bool) -> MemberProgramState {
+        if self == MemberProgramState::Signalled || (is_told && !is_success) {
+            MemberProgramState::Interrupted
         } else if is_success {
-            State::Ended
+            MemberProgramState::Ended
         } else {
-            State::Failed
+            MemberProgramState::Failed
         }
     }
 
     fn has_ended(self) -> bool {
-        matches!(self, State::Ended | State::Interrupted | State::Failed)
+        matches!(
+            self,
+            MemberProgramState::Ended
+                | MemberProgramState::Interrupted
+                | MemberProgramState::Failed
+        )
     }
 }
 
-impl Board {
+impl TeamStatus {
     /// Whether this member's order to end is so old that the same order would have reached the other members by now.
     fn is_late(&self) -> bool {
         self.told_to_end_at
@@ -100,7 +105,7 @@ impl Board {
     }
 }
 
-impl Phase {
+impl LinkCancellation {
     /// The function that cancels the calls of a link. The function reports progress while the other members unpack their files.
     pub fn canceller(&self, trial: &Trial<'_>) -> Box<dyn Fn() -> bool + Send> {
         let phase = self.clone();
@@ -117,29 +122,29 @@ impl Phase {
     }
 }
 
-impl Team {
+impl TeamMembership {
     /// Must be called before the program starts. `phase`: the flags that cancel the calls of `link`.
     ///
     /// # Errors
     /// No thread can be started.
     pub fn start(
         trial: &Trial<'_>,
-        link: Link,
-        phase: Phase,
-        handler: Option<Service>,
-    ) -> io::Result<Team> {
+        link: MemberLink,
+        phase: LinkCancellation,
+        handler: Option<QuestionHandler>,
+    ) -> io::Result<TeamMembership> {
         phase.has_started.store(true, Ordering::Relaxed);
         let (questions, received) = channel();
-        let handle = Handle {
+        let handle = TeamHandle {
             rank: link.rank(),
-            status: Arc::new(Mutex::new(Board {
-                states: vec![State::Running; link.size()],
+            status: Arc::new(Mutex::new(TeamStatus {
+                states: vec![MemberProgramState::Running; link.size()],
                 is_broken: false,
                 told_to_end_at: None,
             })),
             questions,
         };
-        let mut exchange = Talk {
+        let mut exchange = TeamStateExchange {
             link,
             handle: handle.clone(),
             inbox: trial.inbox.clone(),
@@ -154,10 +159,10 @@ impl Team {
             };
             exchange.handle.lock().is_broken = true;
         })?;
-        Ok(Team { handle, phase })
+        Ok(TeamMembership { handle, phase })
     }
 
-    pub fn handle(&self) -> Handle {
+    pub fn handle(&self) -> TeamHandle {
         self.handle.clone()
     }
 
@@ -165,7 +170,7 @@ impl Team {
     pub fn announce_signal(&self) {
         let own = &mut self.handle.lock().states[self.handle.rank];
         if !own.has_ended() {
-            *own = State::Signalled;
+            *own = MemberProgramState::Signalled;
         }
     }
 
@@ -173,8 +178,8 @@ impl Team {
     pub fn follows_first(&self) -> bool {
         let status = self.handle.lock();
         let is_open = match status.states[0] {
-            State::Running => !status.is_late(),
-            state => state == State::Ending,
+            MemberProgramState::Running => !status.is_late(),
+            state => state == MemberProgramState::Ending,
         };
         self.handle.rank > 0 && is_open && !status.is_broken
     }
@@ -209,7 +214,12 @@ impl Team {
         let status = self.handle.lock();
         let mut others = status.states.iter().enumerate().filter(|(i, _)| *i != rank);
         status.is_broken
-            || others.any(|(_, state)| !matches!(state, State::Running | State::Failed))
+            || others.any(|(_, state)| {
+                !matches!(
+                    state,
+                    MemberProgramState::Running | MemberProgramState::Failed
+                )
+            })
     }
 
     fn is_waiting(&self) -> bool {
@@ -218,23 +228,25 @@ impl Team {
     }
 }
 
-impl Drop for Team {
+impl Drop for TeamMembership {
     fn drop(&mut self) {
         self.phase.is_over.store(true, Ordering::Relaxed);
     }
 }
 
 /// Whether a member whose program has ended waits for the other members. `is_late`: the member was told to end a while ago.
-fn must_wait(states: &[State], rank: usize, is_late: bool) -> bool {
+fn must_wait(states: &[MemberProgramState], rank: usize, is_late: bool) -> bool {
     // After a failure, and if only this member was told to end, the leader stops the other members on learning of this end.
-    if states[rank] == State::Failed || (is_late && states.contains(&State::Running)) {
+    if states[rank] == MemberProgramState::Failed
+        || (is_late && states.contains(&MemberProgramState::Running))
+    {
         return false;
     }
     // The other members wait until the first member closes the connections.
     rank > 0 || !states.iter().all(|state| state.has_ended())
 }
 
-impl Handle {
+impl TeamHandle {
     /// On the first member: the answers of all other members. `None` if a member has left.
     pub fn ask(&self, question: Vec<u8>) -> Option<Vec<Vec<u8>>> {
         let (sender, answers) = channel();
@@ -245,56 +257,63 @@ impl Handle {
     /// Whether another member has failed, or has left while its program ran.
     pub fn misses_member(&self) -> bool {
         let status = self.lock();
-        let is_missed = |state: &State| match state {
-            State::Running | State::Ending | State::Signalled => status.is_broken,
-            State::Ended | State::Interrupted => false,
-            State::Failed => true,
+        let is_missed = |state: &MemberProgramState| match state {
+            MemberProgramState::Running
+            | MemberProgramState::Ending
+            | MemberProgramState::Signalled => status.is_broken,
+            MemberProgramState::Ended | MemberProgramState::Interrupted => false,
+            MemberProgramState::Failed => true,
         };
         status.states.iter().skip(1).any(is_missed)
     }
 
     /// Whether the program of this member has ended by itself, without an error.
     pub fn has_ended_well(&self) -> bool {
-        self.lock().states[self.rank] == State::Ended
+        self.lock().states[self.rank] == MemberProgramState::Ended
     }
 
     /// Whether a signal may have interrupted the program of another member.
     pub fn has_signal(&self) -> bool {
-        let is_signalled = |state: &State| matches!(state, State::Signalled | State::Interrupted);
+        let is_signalled = |state: &MemberProgramState| {
+            matches!(
+                state,
+                MemberProgramState::Signalled | MemberProgramState::Interrupted
+            )
+        };
         self.lock().states[1..].iter().any(is_signalled)
     }
 
     fn note_order(&self) {
         let mut status = self.lock();
         status.told_to_end_at.get_or_insert_with(Instant::now);
-        if status.states[self.rank] == State::Running {
-            status.states[self.rank] = State::Ending;
+        if status.states[self.rank] == MemberProgramState::Running {
+            status.states[self.rank] = MemberProgramState::Ending;
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Board> {
+    fn lock(&self) -> MutexGuard<'_, TeamStatus> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The thread that owns the link and exchanges states with the other members. Each message has states, and then a question or an
 /// answer, which may be empty.
-struct Talk {
-    link: Link,
-    handle: Handle,
+struct TeamStateExchange {
+    link: MemberLink,
+    handle: TeamHandle,
     inbox: Inbox,
-    phase: Phase,
+    phase: LinkCancellation,
 }
 
-impl Talk {
-    fn lead(&mut self, questions: &Receiver<Question>) -> io::Result<()> {
+impl TeamStateExchange {
+    fn lead(&mut self, questions: &Receiver<QueuedQuestion>) -> io::Result<()> {
         while self.should_continue() {
             let (question, asker) = questions.recv_timeout(EXCHANGE_INTERVAL).ok().unzip();
             let states = encode(&self.handle.lock().states)?;
             let message = [states, question.unwrap_or_default()].concat();
             let mut answers = Vec::new();
             for (rank, message) in (1..).zip(self.link.ask(&message)?) {
-                let (state, answer) = decode::<State>(&message)?;
+                let (state, answer) = decode::<MemberProgramState>(&message)?;
                 self.handle.lock().states[rank] = state;
                 answers.push(answer.to_vec());
             }
@@ -304,11 +323,11 @@ impl Talk {
         Ok(())
     }
 
-    fn follow(&mut self, mut handler: Option<Service>) -> io::Result<()> {
+    fn follow(&mut self, mut handler: Option<QuestionHandler>) -> io::Result<()> {
         while self.should_continue() {
             let handle = &self.handle;
             self.link.answer(|message| {
-                let (states, question) = decode::<Vec<State>>(message)?;
+                let (states, question) = decode::<Vec<MemberProgramState>>(message)?;
                 let mut status = handle.lock();
                 let own = status.states[handle.rank];
                 for (known, state) in status.states.iter_mut().zip(states) {
@@ -336,7 +355,7 @@ impl Talk {
 
 #[cfg(test)]
 mod tests {
-    use super::State::{Ended, Ending, Failed, Interrupted, Running, Signalled};
+    use super::MemberProgramState::{Ended, Ending, Failed, Interrupted, Running, Signalled};
     use super::*;
 
     #[test]

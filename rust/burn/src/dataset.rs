@@ -6,9 +6,9 @@ use bonfire_trial::{Error, Files, Result};
 use burn::data::dataset::{Dataset, DatasetError};
 
 /// An item, or the reason why a file cannot be decoded.
-type Decoded<I> = std::result::Result<I, Box<dyn std::error::Error>>;
+type DecodeResult<I> = std::result::Result<I, Box<dyn std::error::Error>>;
 /// Makes an item from the path and the content of a file.
-type Decode<I> = dyn Fn(&str, Vec<u8>) -> Decoded<I> + Send + Sync;
+type DecodeFn<I> = dyn Fn(&str, Vec<u8>) -> DecodeResult<I> + Send + Sync;
 
 /// A dataset with one item for each file. With `data.stream`, each worker downloads only about its share in an epoch, provided that
 /// [`DataLoaderBuilder`](crate::DataLoaderBuilder) shuffles, and gets this dataset itself instead of a wrapper around it.
@@ -22,7 +22,7 @@ type Decode<I> = dyn Fn(&str, Vec<u8>) -> Decoded<I> + Send + Sync;
 /// ```
 pub struct FileDataset<I> {
     pub(crate) files: Files,
-    decode: Box<Decode<I>>,
+    decode: Box<DecodeFn<I>>,
 }
 
 impl<I> FileDataset<I> {
@@ -35,7 +35,7 @@ impl<I> FileDataset<I> {
     pub fn open(
         local: impl AsRef<Path>,
         subfolder: &str,
-        decode: impl Fn(&str, Vec<u8>) -> Decoded<I> + Send + Sync + 'static,
+        decode: impl Fn(&str, Vec<u8>) -> DecodeResult<I> + Send + Sync + 'static,
     ) -> Result<FileDataset<I>> {
         Ok(FileDataset {
             files: Files::open(local, subfolder)?,

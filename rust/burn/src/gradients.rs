@@ -9,7 +9,7 @@ use burn::module::{Module, ModuleMapper, ModuleVisitor, Param};
 use burn::optim::GradientsParams;
 use burn::tensor::{Tensor, TensorData};
 
-use self::statistics::Statistics;
+use self::statistics::RunningStatistics;
 
 /// Gives a new model the weights of the first worker. Call this with one worker, too: burn otherwise draws the weights when they are first
 /// used, which is with the seed of some shard.
@@ -90,14 +90,14 @@ pub fn gradients<M: Module>(
     }
     // The vector begins with the changes of the statistics. Then each trained tensor has a flag (0 for no gradient) and the gradient.
     // The flag is needed because an optimiser skips a tensor without a gradient, but not a tensor whose gradient is zero.
-    let statistics = Statistics::of(model);
-    let mut length = Length(statistics.length());
+    let statistics = RunningStatistics::of(model);
+    let mut length = PackedLengthCounter(statistics.length());
     model.visit(&mut length);
     let mean = group.mean(batch, length.0, |shard| {
         let gradients = backward(shard)?;
         let mut values = Vec::with_capacity(length.0);
         statistics.take_changes(model, &mut values);
-        model.visit(&mut Pack {
+        model.visit(&mut GradientPacker {
             gradients,
             values: &mut values,
         });
@@ -105,7 +105,7 @@ pub fn gradients<M: Module>(
     })?;
     let (changes, values) = mean.split_at(statistics.length());
     statistics.apply(model, changes);
-    let mut unpack = Unpack {
+    let mut unpack = GradientUnpacker {
         gradients: GradientsParams::new(),
         values,
     };
@@ -114,21 +114,21 @@ pub fn gradients<M: Module>(
 }
 
 /// Adds up how many values a model's gradients take in the flat vector that the workers average.
-struct Length(usize);
+struct PackedLengthCounter(usize);
 
-impl ModuleVisitor for Length {
+impl ModuleVisitor for PackedLengthCounter {
     fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
         self.0 += packed_length(param);
     }
 }
 
 /// Appends a model's gradients to the flat vector.
-struct Pack<'a> {
+struct GradientPacker<'a> {
     gradients: GradientsParams,
     values: &'a mut Vec<f32>,
 }
 
-impl ModuleVisitor for Pack<'_> {
+impl ModuleVisitor for GradientPacker<'_> {
     fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
         let end = self.values.len() + packed_length(param);
         if param.is_require_grad()
@@ -142,12 +142,12 @@ impl ModuleVisitor for Pack<'_> {
 }
 
 /// Reads a model's gradients back from the flat vector.
-struct Unpack<'a> {
+struct GradientUnpacker<'a> {
     gradients: GradientsParams,
     values: &'a [f32],
 }
 
-impl ModuleVisitor for Unpack<'_> {
+impl ModuleVisitor for GradientUnpacker<'_> {
     fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
         if let Some([presence, gradient @ ..]) = self.values.split_off(..packed_length(param))
             && *presence != 0.0

@@ -17,8 +17,8 @@ use burn::train::{
     ValidLoader,
 };
 
-use self::metrics::Metrics;
-use self::training::{End, Training};
+use self::metrics::TrialMetricLogger;
+use self::training::{TrainingEnd, TrainingLoop};
 
 /// Adds [`launch_trial`](LaunchTrial::launch_trial) to `SupervisedTraining`.
 ///
@@ -52,9 +52,9 @@ impl<M: LearnerModel> LaunchTrial<M> for SupervisedTraining<M> {
     fn launch_trial(mut self, learner: Learner<M>) -> Result<LearningResult<M>> {
         static IS_LAUNCHED: AtomicBool = AtomicBool::new(false);
         let trial = Trial::current()?;
-        let strategy = Arc::new(Strategy {
+        let strategy = Arc::new(TrialStrategy {
             trial,
-            metrics: Metrics::default(),
+            metrics: TrialMetricLogger::default(),
             end: OnceLock::new(),
         });
         if !trial.is_by_hand() {
@@ -65,7 +65,7 @@ impl<M: LearnerModel> LaunchTrial<M> for SupervisedTraining<M> {
             }
             self = self
                 .with_metric_logger(strategy.metrics.clone())
-                .renderer(Box::new(renderer::Quiet));
+                .renderer(Box::new(renderer::QuietRenderer));
         }
         let result = self
             .with_training_strategy(TrainingStrategy::Custom(strategy.clone()))
@@ -73,7 +73,7 @@ impl<M: LearnerModel> LaunchTrial<M> for SupervisedTraining<M> {
         match (strategy.end.get(), &result.error) {
             (Some(Err(error)), _) => Err(error.clone()),
             (_, Some(error)) => Err(Error::new(error)),
-            (Some(Ok(End::Stopped)), _) => trial.exit_stopped(),
+            (Some(Ok(TrainingEnd::Stopped)), _) => trial.exit_stopped(),
             _ if trial.rank() > 0 => process::exit(0),
             _ => Ok(result),
         }
@@ -81,14 +81,14 @@ impl<M: LearnerModel> LaunchTrial<M> for SupervisedTraining<M> {
 }
 
 /// The custom strategy through which burn runs this crate's training loop.
-struct Strategy {
+struct TrialStrategy {
     trial: &'static Trial,
-    metrics: Metrics,
+    metrics: TrialMetricLogger,
     /// How the training has ended, which `fit` has no way to return.
-    end: OnceLock<Result<End>>,
+    end: OnceLock<Result<TrainingEnd>>,
 }
 
-impl<M: LearnerModel> SupervisedLearningStrategy<M> for Strategy {
+impl<M: LearnerModel> SupervisedLearningStrategy<M> for TrialStrategy {
     fn fit(
         &self,
         mut components: TrainingComponents<M>,
@@ -98,7 +98,7 @@ impl<M: LearnerModel> SupervisedLearningStrategy<M> for Strategy {
         _: usize,
     ) -> (M, SupervisedTrainingEventProcessor<M>) {
         self.end.get_or_init(|| {
-            Training::start(self.trial, &mut components, &mut learner, &self.metrics)?
+            TrainingLoop::start(self.trial, &mut components, &mut learner, &self.metrics)?
                 .run(&train, &valid)
         });
         (learner.model(), components.event_processor)

@@ -15,7 +15,7 @@ use burn::data::dataset::transform::PartialDataset;
 use burn::tensor::Device;
 
 pub(crate) use self::pass::draw_random_bits;
-use self::pass::{Pass, Source};
+use self::pass::{EpochIterator, ShardLoader};
 use crate::FileDataset;
 
 /// Replaces burn's builder, and has the same methods. The batches do not depend on the number or the speed of the threads.
@@ -37,12 +37,12 @@ use crate::FileDataset;
 /// ```
 pub struct DataLoaderBuilder<I, O> {
     batcher: Arc<dyn Batcher<I, O>>,
-    options: Options,
+    options: LoaderOptions,
 }
 
 /// The settings that a [`DataLoaderBuilder`] collects.
 #[derive(Clone, Default)]
-struct Options {
+struct LoaderOptions {
     batch_size: Option<usize>,
     shuffle: Option<u64>,
     threads: usize,
@@ -61,7 +61,7 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
     pub fn new(batcher: impl Batcher<I, O> + 'static) -> Self {
         DataLoaderBuilder {
             batcher: Arc::new(batcher),
-            options: Options::default(),
+            options: LoaderOptions::default(),
         }
     }
 
@@ -144,8 +144,8 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
         let batcher = Arc::clone(&self.batcher);
         let device = self.options.device.clone().unwrap_or_default();
         let load = move |rows, device: &Device| Ok(batcher.batch(items.get_many(rows)?, device));
-        let source = Source::new(Arc::new(load), device, self.options.threads);
-        Arc::new(Loader {
+        let source = ShardLoader::new(Arc::new(load), device, self.options.threads);
+        Arc::new(ResumableLoader {
             builder: self,
             dataset,
             order,
@@ -157,7 +157,7 @@ impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoaderBuilder<I, O
 
 /// The epoch, or the rest of an epoch, that the training loop asks a loader for.
 #[derive(Clone, Copy)]
-pub(crate) struct Request {
+pub(crate) struct EpochRequest {
     pub epoch: usize,
     /// For training, the rows of the epoch that are done. `None` asks for whole batches.
     pub rows_done: Option<usize>,
@@ -165,8 +165,8 @@ pub(crate) struct Request {
     pub seed: u64,
 }
 
-/// A loader's response to a [`Request`]: the batches that the loader will yield, and the seed that shuffles the rows.
-pub(crate) struct Answer {
+/// A loader's response to a [`EpochRequest`]: the batches that the loader will yield, and the seed that shuffles the rows.
+pub(crate) struct EpochResponse {
     pub batches: Result<Arc<[Batch]>>,
     pub shuffle: Option<u64>,
 }
@@ -174,15 +174,15 @@ pub(crate) struct Answer {
 // burn hands the loop a `dyn DataLoader`, which can neither be downcast nor be given arguments. These cells carry the request and the
 // response through one call of `iter`.
 thread_local! {
-    static REQUEST: Cell<Option<Request>> = const { Cell::new(None) };
-    static RESPONSE: Cell<Option<Answer>> = const { Cell::new(None) };
+    static REQUEST: Cell<Option<EpochRequest>> = const { Cell::new(None) };
+    static RESPONSE: Cell<Option<EpochResponse>> = const { Cell::new(None) };
 }
 
 /// The iterator has an input for each shard of the response. Only the loaders of this crate respond.
 pub(crate) fn request<O>(
     loader: &dyn DataLoader<O>,
-    request: Request,
-) -> (Box<dyn DataLoaderIterator<O> + '_>, Option<Answer>) {
+    request: EpochRequest,
+) -> (Box<dyn DataLoaderIterator<O> + '_>, Option<EpochResponse>) {
     REQUEST.set(Some(request));
     let inputs = loader.iter();
     REQUEST.take();
@@ -190,16 +190,16 @@ pub(crate) fn request<O>(
 }
 
 /// The data loader that [`DataLoaderBuilder`] builds.
-struct Loader<I, O> {
+struct ResumableLoader<I, O> {
     builder: DataLoaderBuilder<I, O>,
     dataset: Arc<dyn Dataset<I>>,
     order: Order,
-    source: Source<O>,
+    source: ShardLoader<O>,
     /// For passes without a request.
     next_epoch: AtomicUsize,
 }
 
-impl<I, O> Loader<I, O> {
+impl<I, O> ResumableLoader<I, O> {
     fn builder(&self) -> DataLoaderBuilder<I, O> {
         DataLoaderBuilder {
             batcher: Arc::clone(&self.builder.batcher),
@@ -207,7 +207,7 @@ impl<I, O> Loader<I, O> {
         }
     }
 
-    fn batches(&self, request: Request) -> Result<Arc<[Batch]>> {
+    fn batches(&self, request: EpochRequest) -> Result<Arc<[Batch]>> {
         let trial = Trial::current()?;
         let mut batches = match request.rows_done {
             Some(rows_done) => self.order.batches(trial, request.epoch, rows_done)?,
@@ -220,21 +220,21 @@ impl<I, O> Loader<I, O> {
     }
 }
 
-impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoader<O> for Loader<I, O> {
+impl<I: Clone + Send + Sync + 'static, O: Send + 'static> DataLoader<O> for ResumableLoader<I, O> {
     fn iter<'a>(&'a self) -> Box<dyn DataLoaderIterator<O> + 'a> {
         let request = REQUEST.take();
-        let batches = self.batches(request.unwrap_or_else(|| Request {
+        let batches = self.batches(request.unwrap_or_else(|| EpochRequest {
             epoch: self.next_epoch.fetch_add(1, Ordering::Relaxed),
             rows_done: None,
             seed: 0,
         }));
         if request.is_some() {
-            RESPONSE.set(Some(Answer {
+            RESPONSE.set(Some(EpochResponse {
                 batches: batches.clone(),
                 shuffle: self.builder.options.shuffle,
             }));
         }
-        Box::new(Pass::new(
+        Box::new(EpochIterator::new(
             &self.source,
             batches,
             self.num_items(),

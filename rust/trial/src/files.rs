@@ -9,8 +9,8 @@ use std::{env, fs};
 
 use walkdir::WalkDir;
 
-use self::stream::{FileRequest, Stream};
-use crate::order::Pieces;
+use self::stream::{FileRequest, FileStreamClient};
+use crate::order::DownloadPieces;
 use crate::trial::path_from_env;
 use crate::{Error, Order, Result};
 
@@ -32,19 +32,19 @@ const PIECES_MIN: u64 = 1_024;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Files {
-    source: Source,
-    entries: Vec<Entry>,
-    pieces: Arc<Pieces>,
+    source: FileSource,
+    entries: Vec<FileEntry>,
+    pieces: Arc<DownloadPieces>,
 }
 
 /// Where the files of a dataset are read from.
-enum Source {
+enum FileSource {
     Folder(PathBuf),
-    Stream(Stream),
+    Stream(FileStreamClient),
 }
 
 /// One file of a dataset.
-struct Entry {
+struct FileEntry {
     path: String,
     /// In a stream, the file's position among the bytes of all files. In a folder, only the length counts.
     bytes: Range<u64>,
@@ -64,14 +64,14 @@ impl Files {
             .filter(|part| !["", "."].contains(part));
         let prefix: String = parts.flat_map(|part| [part, "/"]).collect();
         let source = match env::var("BONFIRE_FILES") {
-            Ok(address) => Source::Stream(Stream::new(address)),
-            Err(_) => Source::Folder(
+            Ok(address) => FileSource::Stream(FileStreamClient::new(address)),
+            Err(_) => FileSource::Folder(
                 path_from_env("BONFIRE_DATA").unwrap_or_else(|| local.as_ref().to_owned()),
             ),
         };
         let (entries, location) = match &source {
-            Source::Stream(stream) => (stream.list(&prefix)?, "data.files".to_owned()),
-            Source::Folder(folder) => (list(folder, &prefix)?, folder.display().to_string()),
+            FileSource::Stream(stream) => (stream.list(&prefix)?, "data.files".to_owned()),
+            FileSource::Folder(folder) => (list(folder, &prefix)?, folder.display().to_string()),
         };
         if entries.is_empty() {
             return Err(Error::new(format!(
@@ -127,14 +127,14 @@ impl Files {
     /// ```
     pub fn read(&self, rows: &[usize]) -> Result<Vec<Vec<u8>>> {
         match &self.source {
-            Source::Stream(stream) => {
+            FileSource::Stream(stream) => {
                 let requests = rows.iter().map(|row| FileRequest {
                     bytes: self.entries[*row].bytes.clone(),
                     piece: self.piece_around(*row),
                 });
                 stream.read(&requests.into_iter().collect::<Vec<_>>())
             }
-            Source::Folder(folder) => {
+            FileSource::Folder(folder) => {
                 let paths = rows.iter().map(|row| folder.join(self.path(*row)));
                 paths
                     .map(|path| {
@@ -153,7 +153,7 @@ impl Files {
 }
 
 /// The files that bonfire would import from a folder.
-fn list(folder: &Path, prefix: &str) -> Result<Vec<Entry>> {
+fn list(folder: &Path, prefix: &str) -> Result<Vec<FileEntry>> {
     let failed = |e| Error::cannot("list", folder.display(), e);
     let walk = WalkDir::new(folder.join(prefix))
         .follow_links(true)
@@ -173,7 +173,7 @@ fn list(folder: &Path, prefix: &str) -> Result<Vec<Entry>> {
                 Error::cannot("list", found.path().display(), "its name is not UTF-8")
             })?;
             let bytes = 0..found.metadata().map_err(failed)?.len();
-            entries.push(Entry {
+            entries.push(FileEntry {
                 path: path.to_owned(),
                 bytes,
             });
@@ -183,7 +183,7 @@ fn list(folder: &Path, prefix: &str) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
-fn cut_pieces(entries: &[Entry]) -> Pieces {
+fn cut_pieces(entries: &[FileEntry]) -> DownloadPieces {
     let sizes = entries
         .iter()
         .map(|entry| entry.bytes.end - entry.bytes.start);
@@ -200,7 +200,7 @@ fn cut_pieces(entries: &[Entry]) -> Pieces {
             bytes = 0;
         }
     }
-    Pieces {
+    DownloadPieces {
         rows,
         row_bytes: total / entries.len() as u64,
     }

@@ -29,12 +29,12 @@ pub struct Order {
     rows: usize,
     batch_size: usize,
     shuffle: Option<u64>,
-    pub(crate) pieces: Option<Arc<Pieces>>,
+    pub(crate) pieces: Option<Arc<DownloadPieces>>,
 }
 
 /// The ranges of neighbouring rows that a worker downloads together.
 #[derive(Debug)]
-pub(crate) struct Pieces {
+pub(crate) struct DownloadPieces {
     pub rows: Vec<Range<usize>>,
     /// The mean size of a row.
     pub row_bytes: u64,
@@ -219,7 +219,13 @@ impl Order {
         sequence
     }
 
-    fn fill_from_lanes(&self, sequence: &mut [usize], pieces: &Pieces, key: u64, shards: usize) {
+    fn fill_from_lanes(
+        &self,
+        sequence: &mut [usize],
+        pieces: &DownloadPieces,
+        key: u64,
+        shards: usize,
+    ) {
         let mut lanes: Vec<Vec<usize>> = vec![Vec::new(); shards];
         for step in self.steps(0) {
             for (positions, part) in lanes.iter_mut().zip(self.shards_of(step, shards)) {

@@ -9,7 +9,7 @@ use crate::{Error, Result};
 
 /// The part of the file `BONFIRE_PARAMS` that [`configure`] reads.
 #[derive(Default, Deserialize)]
-struct Plan {
+struct ParameterFile {
     parameters: Map<String, Value>,
 }
 
@@ -31,7 +31,7 @@ struct Plan {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub fn configure<S: Serialize + DeserializeOwned>(settings: S) -> Result<S> {
-    let plan: Plan = read_json(path_from_env("BONFIRE_PARAMS"))?;
+    let plan: ParameterFile = read_json(path_from_env("BONFIRE_PARAMS"))?;
     apply(settings, plan.parameters)
 }
 

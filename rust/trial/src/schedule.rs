@@ -6,7 +6,7 @@ use crate::Position;
 
 /// When checkpoints are due. The worker derives the schedule from `checkpoint.every` and the search.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Schedule {
+pub(crate) struct CheckpointSchedule {
     epochs: Option<u64>,
     steps: Option<u64>,
     /// The epoch after which the trial pauses.
@@ -18,9 +18,9 @@ pub(crate) struct Schedule {
     best: Option<(f64, u64)>,
 }
 
-impl Default for Schedule {
-    fn default() -> Schedule {
-        Schedule {
+impl Default for CheckpointSchedule {
+    fn default() -> CheckpointSchedule {
+        CheckpointSchedule {
             epochs: Some(1),
             steps: None,
             rung: None,
@@ -31,7 +31,7 @@ impl Default for Schedule {
     }
 }
 
-impl Schedule {
+impl CheckpointSchedule {
     pub fn add_value(&mut self, at: Position, name: &str, value: f64) {
         let loss = if self.maximize { -value } else { value };
         let is_best = loss.is_finite() && self.best.is_none_or(|(best, _)| loss <= best);
@@ -59,7 +59,8 @@ mod tests {
     /// Epochs have two steps. `expected`: the steps with a checkpoint.
     #[track_caller]
     fn check(keys: &str, expected: &[u64]) {
-        let mut schedule: Schedule = serde_json::from_str(&format!("{{{keys}}}")).unwrap();
+        let mut schedule: CheckpointSchedule =
+            serde_json::from_str(&format!("{{{keys}}}")).unwrap();
         let values = [f64::NAN, 5.0, 6.0, 4.0, 4.5];
         let due = (1..=10).filter(|&step| {
             let at = Position {

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::schedule::Schedule;
+use crate::schedule::CheckpointSchedule;
 use crate::{Error, Result};
 
 /// The default of `train.seed`, so that a run by hand equals a trial.
@@ -41,7 +41,7 @@ pub struct Trial {
     has_sigterm: OnceLock<Arc<AtomicBool>>,
     pub(crate) metrics_file: Option<PathBuf>,
     pub(crate) saves_folder: Option<PathBuf>,
-    pub(crate) schedule: Mutex<Schedule>,
+    pub(crate) schedule: Mutex<CheckpointSchedule>,
     /// See [`Trial::note_followed`].
     pub(crate) followed: Mutex<BTreeSet<&'static str>>,
 }
@@ -49,19 +49,19 @@ pub struct Trial {
 /// The settings of the training in the file `BONFIRE_PARAMS`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Plan {
+struct TrialPlan {
     epochs: Option<usize>,
     /// Whether `epochs` counts steps.
     by_steps: bool,
     virtual_shards: Option<NonZeroUsize>,
-    saves: Schedule,
+    saves: CheckpointSchedule,
     parameters: Value,
     /// This and `parent` are only in the output of `bonfire trial show`, with which a trial is repeated by hand.
     spec: Value,
     parent: Value,
 }
 
-impl Plan {
+impl TrialPlan {
     fn seed(&self) -> u64 {
         let seeds = [&self.parameters["seed"], &self.spec["train"]["seed"]];
         seeds
@@ -100,7 +100,7 @@ impl Trial {
             let copy = file.with_extension("copy");
             if copy.exists() { copy } else { file }
         });
-        let plan: Plan = read_json(plan_file)?;
+        let plan: TrialPlan = read_json(plan_file)?;
         let metrics_file = path_from_env("BONFIRE_METRICS");
         // By hand, these variables may belong to another launcher.
         let (rank, workers) = match metrics_file {

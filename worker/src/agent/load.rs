@@ -36,7 +36,7 @@ use super::blobs::cache::Pin;
 use super::blobs::fetcher::{BlobFetcher, FetchError};
 use super::blobs::on_cache;
 use super::blobs::server::BlobServer;
-use super::outputs::{Outputs, TrialFolder};
+use super::outputs::{LockedTrialFolder, OutputStorage};
 use super::proxy::Proxy;
 use crate::gpus::Gpu;
 
@@ -73,7 +73,7 @@ pub enum LoaderRequest {
 /// What attempts need to know about this worker and its machine.
 #[derive(Clone)]
 pub struct Host {
-    pub outputs: Outputs,
+    pub outputs: OutputStorage,
     /// The folder for temporary files of attempts.
     pub spool: PathBuf,
     pub slots: Arc<[SlotInfo]>,
@@ -117,7 +117,7 @@ pub struct Loaded {
     /// Set if rows are read in pieces. Must be kept until the attempt has ended.
     pub blob_server: Option<BlobServer>,
     /// Set for a program. Must be kept until its files are uploaded.
-    pub folder: Option<TrialFolder>,
+    pub folder: Option<LockedTrialFolder>,
     /// Must be kept until the attempt has ended.
     pub data_files: Option<DataFiles>,
 }

@@ -2,7 +2,7 @@
 //! beaten its trial. Everything else stays on this worker.
 //!
 //! `list` finds the outputs, `choose` decides their fate, and `store` uploads them. These steps give the proofs in `permission` that
-//! `Folder::delete` demands. `keeper` repeats the steps for files that have stayed, and for files that `recover` finds after a crash.
+//! `AttemptFolders::delete` demands. `keeper` repeats the steps for files that have stayed, and for files that `recover` finds after a crash.
 
 mod calls;
 mod choose;
@@ -23,22 +23,22 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
-use bonfire_domain::outputs::{Delivery, Standing, Writer};
+use bonfire_domain::outputs::{Delivery, Writer, WriterStatus};
 use bonfire_launch::secrets::secrets_of;
 use bonfire_proto::client::ClientError;
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio_util::task::TaskTracker;
 
-pub use self::folder::{Folder, Record};
-pub use self::full_disk::Filler;
-use self::permission::{Permission, Permits};
+pub use self::folder::{AttemptFolders, OutputRecord};
+pub use self::full_disk::FullDiskCause;
+use self::permission::{DeletionPermits, Permission};
 pub use self::recover::{
     TRIAL_PREFIX, delete_outputs_of_sweep, hand_over_outputs, own_trial_folder, tidy_folder,
 };
 use bonfire_runtime::machine;
 use bonfire_runtime::protocol::spool::packed_checkpoints;
 
-use self::store::Storing;
+use self::store::FolderStoreTask;
 use super::blobs::fetcher::{BlobFetcher, FetchError};
 use crate::config::WorkerConfig;
 
@@ -50,45 +50,45 @@ const STORE_TRIES_MAX: u32 = 3;
 
 /// Stores the outputs of programs in the fleet, and manages the outputs that stay in one data folder. Cheap to clone.
 #[derive(Clone)]
-pub struct Outputs {
+pub struct OutputStorage {
     pub fetcher: BlobFetcher,
     data_folder: PathBuf,
     /// The name of the worker's machine.
     machine: String,
     is_temporary: bool,
-    /// See [`Record::fleet`].
+    /// See [`OutputRecord::fleet`].
     fleet: String,
-    /// See [`Record::seal`].
+    /// See [`OutputRecord::seal`].
     seal_key: Digest,
     belongs_to_account: bool,
-    last_full_disk: full_disk::LastFiller,
-    last_tries: Arc<Mutex<keeper::Tries>>,
+    last_full_disk: full_disk::LastFullDisk,
+    last_tries: Arc<Mutex<keeper::StoreTriesByFolder>>,
     is_storing: Arc<AtomicBool>,
     deletions: TaskTracker,
 }
 
 /// The folder of a running attempt. Dropping this value deletes nothing, and frees the path for the trial's next attempt.
-pub struct TrialFolder {
-    pub folder: Folder,
+pub struct LockedTrialFolder {
+    pub folder: AttemptFolders,
     pub lock: Option<OwnedMutexGuard<()>>,
 }
 
 /// The result of storing an attempt's outputs, which the worker reports with the attempt's end.
 #[derive(Default)]
-pub struct Report {
+pub struct OutputReport {
     /// Lines for the trial's log.
     pub messages: Vec<String>,
     /// Notes that no delivery could bring to the coordinator.
     pub undelivered: Vec<String>,
     /// Set if the program has failed on a full disk.
-    pub full_disk_cause: Option<Filler>,
+    pub full_disk_cause: Option<FullDiskCause>,
     has_failed: bool,
 }
 
-impl Outputs {
+impl OutputStorage {
     /// `spool`: the absolute path of the parent of the attempts' folders.
-    pub fn new(config: &WorkerConfig, spool: &Path, fetcher: BlobFetcher) -> Outputs {
-        Outputs {
+    pub fn new(config: &WorkerConfig, spool: &Path, fetcher: BlobFetcher) -> OutputStorage {
+        OutputStorage {
             fetcher,
             data_folder: spool.parent().unwrap_or(spool).to_owned(),
             machine: machine::host_name()
@@ -106,8 +106,8 @@ impl Outputs {
     }
 
     /// A copy that manages the data folder of an account.
-    pub fn of_account(&self, data_folder: PathBuf, fetcher: BlobFetcher) -> Outputs {
-        Outputs {
+    pub fn of_account(&self, data_folder: PathBuf, fetcher: BlobFetcher) -> OutputStorage {
+        OutputStorage {
             data_folder,
             fetcher,
             belongs_to_account: true,
@@ -130,8 +130,8 @@ impl Outputs {
         spool: &Path,
         keep: Option<Vec<String>>,
         secrets: Vec<String>,
-    ) -> Record {
-        Record {
+    ) -> OutputRecord {
+        OutputRecord {
             seal: self.seal(&writer),
             writer: Some(writer),
             spool: list::name_of(spool),
@@ -140,7 +140,7 @@ impl Outputs {
             secret_values: digest_of_secrets(&secrets),
             secrets,
             is_cut_short: true,
-            ..Record::default()
+            ..OutputRecord::default()
         }
     }
 
@@ -150,11 +150,11 @@ impl Outputs {
     /// - `acknowledged`: fires when the coordinator has the attempt's events. The policy depends on their values and checkpoints.
     pub async fn end(
         self,
-        trial_folder: TrialFolder,
+        trial_folder: LockedTrialFolder,
         error: Option<String>,
         acknowledged: oneshot::Receiver<()>,
-    ) -> Report {
-        let TrialFolder { mut folder, lock } = trial_folder;
+    ) -> OutputReport {
+        let LockedTrialFolder { mut folder, lock } = trial_folder;
         let mut scanned = folder.clone();
         let last_full_disk = self.last_full_disk.clone();
         let scan = move || {
@@ -172,7 +172,7 @@ impl Outputs {
         };
         let (full_disk_cause, is_empty) = blocking(scan).await;
         let (permits, report) = if is_empty || acknowledged.await.is_err() {
-            (Permits::none(), Report::default())
+            (DeletionPermits::none(), OutputReport::default())
         } else {
             self.store_folder(&mut folder).await
         };
@@ -192,27 +192,27 @@ impl Outputs {
             // Afterwards, the files that stay are where the notes say.
             let _ = has_moved.await;
         }
-        Report {
+        OutputReport {
             full_disk_cause,
             ..report
         }
     }
 
     /// Stores the files that the fleet accepts. Returns which files may be deleted.
-    async fn store_folder(&self, folder: &mut Folder) -> (Permits, Report) {
+    async fn store_folder(&self, folder: &mut AttemptFolders) -> (DeletionPermits, OutputReport) {
         let Some(writer) = folder
             .record
             .writer
             .clone()
             .filter(|writer| self.seal(writer) == folder.record.seal)
         else {
-            return (Permits::none(), Report::default());
+            return (DeletionPermits::none(), OutputReport::default());
         };
-        let mut job = Storing {
+        let mut job = FolderStoreTask {
             outputs: self,
             folder,
             writer,
-            permits: Permits::none(),
+            permits: DeletionPermits::none(),
             messages: Vec::new(),
         };
         let mut result = self.try_to_store(&mut job).await;
@@ -221,7 +221,7 @@ impl Outputs {
                 result = self.try_to_store(&mut job).await;
             }
         }
-        let mut report = Report::default();
+        let mut report = OutputReport::default();
         if let Err(error) = result {
             let reason = match error {
                 FetchError::Call(ClientError::NotFound(_)) => {
@@ -247,23 +247,23 @@ impl Outputs {
         }
         (
             job.permits,
-            Report {
+            OutputReport {
                 messages: job.messages,
                 ..report
             },
         )
     }
 
-    async fn try_to_store(&self, job: &mut Storing<'_>) -> Result<(), FetchError> {
+    async fn try_to_store(&self, job: &mut FolderStoreTask<'_>) -> Result<(), FetchError> {
         let policy = calls::request_policy(&self.fetcher, &job.writer, 0).await?;
         let deleted = Permission::by_deletion(job.folder.record.fleet == self.fleet);
         match (policy.standing.clone(), deleted) {
-            (Standing::Known(facts), _) => job.store(policy, &facts).await?,
-            (Standing::SweepDeleted, Some(permission)) => {
-                job.permits = Permits::Everything(permission)
+            (WriterStatus::Known(facts), _) => job.store(policy, &facts).await?,
+            (WriterStatus::SweepDeleted, Some(permission)) => {
+                job.permits = DeletionPermits::Everything(permission)
             }
             // This fleet has none of the attempt's checkpoints.
-            (Standing::SweepDeleted | Standing::Unknown, _) => {
+            (WriterStatus::SweepDeleted | WriterStatus::Unknown, _) => {
                 job.folder.record.is_cut_short = true
             }
         }
@@ -271,9 +271,9 @@ impl Outputs {
     }
 }
 
-impl TrialFolder {
+impl LockedTrialFolder {
     /// Moves away what an earlier attempt has left at the path, and writes the record. Must be called before the program starts.
-    pub async fn prepare(self) -> io::Result<TrialFolder> {
+    pub async fn prepare(self) -> io::Result<LockedTrialFolder> {
         blocking(move || {
             self.folder
                 .trial
@@ -287,8 +287,8 @@ impl TrialFolder {
     }
 }
 
-/// Calls [`Folder::delete`], and logs any error. The trial's next attempt or the worker's next start tries again.
-fn delete(folder: &Folder, permits: &Permits) -> Vec<PathBuf> {
+/// Calls [`AttemptFolders::delete`], and logs any error. The trial's next attempt or the worker's next start tries again.
+fn delete(folder: &AttemptFolders, permits: &DeletionPermits) -> Vec<PathBuf> {
     folder.delete(permits).unwrap_or_else(|error| {
         tracing::warn!(path = %folder.trial.display(), %error, "cannot move the files of a trial; they stay where they are");
         Vec::new()

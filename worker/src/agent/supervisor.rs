@@ -35,7 +35,7 @@ use super::blobs::fetcher::FetchError;
 use super::health::Health;
 use super::link::SharedReports;
 use super::load::{Loaded, LoaderRequest, Loaders, Stage};
-use super::outputs::Report;
+use super::outputs::OutputReport;
 use super::slot::SlotOrder;
 
 /// The result of a background task.
@@ -61,7 +61,7 @@ pub(super) enum TaskResult {
     Kept {
         slot: Slot,
         id: AttemptId,
-        kept: Report,
+        kept: OutputReport,
     },
     /// The machine was looked at after this attempt had failed.
     Diagnosed { slot: Slot, id: AttemptId },

@@ -11,7 +11,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::cluster::{ARTIFACTS_MAX, NOT_KEPT_NOTES_MAX, check_artifact_name};
 use bonfire_domain::command::Command;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::outputs::{Delivery, FILES_MAX, FileSet, Inquiry, Terms};
+use bonfire_domain::outputs::{Delivery, FILES_MAX, FileSet, Inquiry, OutputPolicy};
 use http::{HeaderMap, Method, header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -82,7 +82,7 @@ async fn terms(
         .filter(|_| blobs.store.is_none())
         .and_then(bonfire_store::disk_bytes);
     let (free, total) = disk.unwrap_or((u64::MAX, u64::MAX));
-    let terms = Terms {
+    let terms = OutputPolicy {
         standing,
         bytes_max: limits.output_bytes_max,
         room_bytes: blobs

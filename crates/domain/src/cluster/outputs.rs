@@ -12,7 +12,7 @@ use super::{
 use crate::effect::Refusal;
 use crate::fault::AttemptEnd;
 use crate::id::{Attempt, Digest, SweepId, WallMs};
-use crate::outputs::{AttemptFacts, Delivery, FileSet, RankPart, Standing, Writer};
+use crate::outputs::{AttemptFacts, Delivery, FileSet, RankPart, Writer, WriterStatus};
 
 const UNSHARDED: &str = "the ranks have passed different files to bonfire.save, but a checkpoint has only those of rank 0. If each rank \
 has a part of the model, call bonfire.save(..., shard=True). What the other ranks have saved last is among the trial's artifacts";
@@ -246,13 +246,13 @@ impl Sweep {
 }
 
 impl Cluster {
-    pub fn standing_of(&self, writer: &Writer) -> Standing {
+    pub fn standing_of(&self, writer: &Writer) -> WriterStatus {
         let id = writer.id.trial;
         let Some(sweep) = self.sweep(id.sweep) else {
             return if id.sweep.0 < self.sweeps.next {
-                Standing::SweepDeleted
+                WriterStatus::SweepDeleted
             } else {
-                Standing::Unknown
+                WriterStatus::Unknown
             };
         };
         let is_ours = writer
@@ -262,8 +262,8 @@ impl Cluster {
         let trial = sweep
             .trial(id.number)
             .filter(|trial| is_ours && writer.id.attempt.without_member() <= trial.attempt);
-        trial.map_or(Standing::Unknown, |trial| {
-            Standing::Known(sweep.facts_of(&trial, writer))
+        trial.map_or(WriterStatus::Unknown, |trial| {
+            WriterStatus::Known(sweep.facts_of(&trial, writer))
         })
     }
 
@@ -271,7 +271,7 @@ impl Cluster {
     pub(super) fn deliver(&mut self, delivery: Delivery, at: WallMs) -> Outcome {
         let id = delivery.writer.id.trial;
         let attempt = delivery.writer.id.attempt;
-        let is_known = matches!(self.standing_of(&delivery.writer), Standing::Known(_));
+        let is_known = matches!(self.standing_of(&delivery.writer), WriterStatus::Known(_));
         let (sweep, trial) = self
             .sweep(id.sweep)
             .zip(self.trial(id))

@@ -7,7 +7,7 @@ use bonfire_domain::fault::{AttemptEnd, BEFORE_TRAINING, Failure, failed};
 use bonfire_runtime::protocol::spool::note_checkpoint;
 
 use crate::report::advice;
-use crate::report::hook::Hook;
+use crate::report::hook::PythonHook;
 use crate::start::running::RunningProgram;
 use crate::start::{child, group};
 
@@ -70,7 +70,7 @@ fn explain_restart(running: &RunningProgram<'_>, detail: &mut String, output: &[
         || running
             .saver
             .hook()
-            .is_some_and(Hook::has_stepped_or_written);
+            .is_some_and(PythonHook::has_stepped_or_written);
     // Only the first member sees values, and these errors already name the cause.
     let has_other_cause = ["out of memory", "ModuleNotFoundError"]
         .iter()

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::save::lag::{Saves, Value};
+use crate::save::lag::{CheckpointLag, ValueToSave};
 
 /// Time for a program to end before it is killed, without and with saving a checkpoint.
 const STOP_GRACE: Duration = Duration::from_secs(4);
@@ -17,16 +17,16 @@ const WRITE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// This long after the order to stop, the program's writes no longer delay the signals.
 const WRITING_MAX: Duration = Duration::from_secs(1_800);
 
-/// A snapshot of the program's training and saving, from which [`Stop`] decides the next action.
+/// A snapshot of the program's training and saving, from which [`ProgramShutdown`] decides the next action.
 #[derive(Clone, Copy, Debug)]
-pub struct Facts {
+pub struct ProgramObservation {
     pub now: Instant,
     pub epoch: u64,
     /// Whether there is no further checkpoint to wait for.
     pub has_saved: bool,
     /// Whether the program has begun a checkpoint of `checkpoint.files` that does not count yet.
     pub is_pending: bool,
-    /// See [`Saves::delay`].
+    /// See [`CheckpointLag::delay`].
     pub save_delay: Duration,
     /// Whether the first worker still waits for a checkpoint, to which this worker may contribute.
     pub follows_first: bool,
@@ -37,7 +37,7 @@ pub struct Facts {
 
 /// What to do next with a program that must end: wait, send SIGTERM, or send SIGKILL.
 #[derive(Debug, PartialEq)]
-pub enum Action {
+pub enum ShutdownAction {
     Wait,
     Terminate,
     Kill { after: Duration },
@@ -45,19 +45,19 @@ pub enum Action {
 
 /// The state of a program's shutdown, from the order to stop through the wait for a checkpoint to SIGTERM and SIGKILL.
 #[derive(Debug)]
-pub struct Stop {
+pub struct ProgramShutdown {
     /// Whether the program may save first.
     pub save: bool,
     pub is_signalled: bool,
     /// Whether the grace period is over.
     pub is_expired: bool,
-    /// See [`Shells::have_ended_well`](crate::shells::Shells::have_ended_well).
+    /// See [`Shells::have_ended_well`](crate::shells::SuspendedShells::have_ended_well).
     pub have_commands_ended_well: bool,
     ordered_at: Instant,
     /// The grace period counts from here: from the order, or from the end of the wait for a checkpoint.
     grace_from: Instant,
     /// The value whose checkpoint should follow, and the number of checkpoints at the time of the order.
-    awaited: Option<Value>,
+    awaited: Option<ValueToSave>,
     saves_before: u64,
     /// The time between two values, once the wait has moved on to a later value.
     interval: Option<Duration>,
@@ -65,9 +65,9 @@ pub struct Stop {
     overtime_epoch: Option<u64>,
 }
 
-impl Stop {
-    pub fn new(save: bool, now: Instant) -> Stop {
-        Stop {
+impl ProgramShutdown {
+    pub fn new(save: bool, now: Instant) -> ProgramShutdown {
+        ProgramShutdown {
             save,
             is_signalled: false,
             is_expired: false,
@@ -81,7 +81,7 @@ impl Stop {
         }
     }
 
-    pub fn await_checkpoint(&mut self, value: Option<Value>, saves: &Saves) {
+    pub fn await_checkpoint(&mut self, value: Option<ValueToSave>, saves: &CheckpointLag) {
         self.awaited = value;
         self.saves_before = saves.checkpoint_count();
     }
@@ -89,7 +89,7 @@ impl Stop {
     /// For a program without checkpoints, whose weights are only kept as files. The program writes the weights just before or just after
     /// a value, so SIGTERM at the next value could truncate the files.
     /// The wait moves on, once, to the middle of the following epoch.
-    pub fn await_middle_of_epoch(&mut self, saves: &Saves) {
+    pub fn await_middle_of_epoch(&mut self, saves: &CheckpointLag) {
         let (Some(awaited), Some(last), Some(at)) =
             (self.awaited, saves.last_value, saves.reported_at)
         else {
@@ -97,18 +97,18 @@ impl Stop {
         };
         if last.epoch > awaited.epoch && self.interval.is_none() && !self.is_signalled {
             let save_by = at + saves.interval / 2;
-            self.awaited = Some(Value { save_by, ..last });
+            self.awaited = Some(ValueToSave { save_by, ..last });
             self.interval = Some(saves.interval);
         }
     }
 
     /// Whether the program has saved since the order. A checkpoint of an earlier evaluation than the awaited one is not enough.
-    pub fn has_checkpoint(&self, saves: &Saves) -> bool {
+    pub fn has_checkpoint(&self, saves: &CheckpointLag) -> bool {
         saves.checkpoint_count() > self.saves_before
             && saves.saved_step() >= self.awaited.map(|value| value.step)
     }
 
-    /// Whether [`Facts::last_write`] is needed even without a pending checkpoint.
+    /// Whether [`ProgramObservation::last_write`] is needed even without a pending checkpoint.
     pub fn depends_on_writing(&self) -> bool {
         self.awaited.is_some() || self.is_signalled
     }
@@ -117,29 +117,29 @@ impl Stop {
         !has_outside_signal || now - self.ordered_at >= SECOND_SIGNAL_DELAY
     }
 
-    pub fn decide(&mut self, facts: &Facts) -> Action {
+    pub fn decide(&mut self, facts: &ProgramObservation) -> ShutdownAction {
         if self.is_expired {
-            return Action::Wait;
+            return ShutdownAction::Wait;
         }
         if !self.is_signalled && self.is_saving(facts) {
             self.grace_from = facts.now;
-            return Action::Wait;
+            return ShutdownAction::Wait;
         }
         if !self.is_signalled && self.may_signal(facts.now, facts.has_outside_signal) {
             self.is_signalled = true;
-            return Action::Terminate;
+            return ShutdownAction::Terminate;
         }
         if self.expire(facts, self.save) {
-            Action::Kill {
+            ShutdownAction::Kill {
                 after: facts.now - self.ordered_at,
             }
         } else {
-            Action::Wait
+            ShutdownAction::Wait
         }
     }
 
     /// Whether the grace period is over. A program that is still writing may finish the write, but not train another epoch.
-    pub fn expire(&mut self, facts: &Facts, may_save: bool) -> bool {
+    pub fn expire(&mut self, facts: &ProgramObservation, may_save: bool) -> bool {
         let grace = if may_save { SAVE_GRACE } else { STOP_GRACE };
         if facts.now - self.grace_from >= grace {
             let epoch = *self.overtime_epoch.get_or_insert(facts.epoch);
@@ -149,7 +149,7 @@ impl Stop {
     }
 
     /// Whether SIGTERM would cost a checkpoint now.
-    fn is_saving(&self, facts: &Facts) -> bool {
+    fn is_saving(&self, facts: &ProgramObservation) -> bool {
         if !self.save || facts.has_saved || facts.now - self.ordered_at >= WRITING_MAX {
             return false;
         }
@@ -163,7 +163,7 @@ impl Stop {
         is_awaited || facts.follows_first || (facts.is_pending && quiet < PENDING_MAX)
     }
 
-    fn is_writing(&self, facts: &Facts) -> bool {
+    fn is_writing(&self, facts: &ProgramObservation) -> bool {
         // With short epochs, the pauses between saves are short, too.
         let interval = self.interval.filter(|_| !self.is_signalled);
         let pause = interval.map_or(WRITE_PAUSE_MAX, |i| WRITE_PAUSE_MAX.min(i / 4));
@@ -180,16 +180,20 @@ mod tests {
     ///
     /// - `awaits`: whether the value of epoch 1 is not saved yet, and the program has 30 s to begin the save.
     /// - `program`: changes the facts of each second.
-    fn signals(save: bool, awaits: bool, program: impl Fn(u64, &mut Facts)) -> Vec<u64> {
+    fn signals(
+        save: bool,
+        awaits: bool,
+        program: impl Fn(u64, &mut ProgramObservation),
+    ) -> Vec<u64> {
         let start = Instant::now();
-        let mut stop = Stop::new(save, start);
-        let value = Value {
+        let mut stop = ProgramShutdown::new(save, start);
+        let value = ValueToSave {
             step: 1,
             epoch: 1,
             save_by: start + Duration::from_secs(30),
         };
-        stop.await_checkpoint(awaits.then_some(value), &Saves::default());
-        let mut facts = Facts {
+        stop.await_checkpoint(awaits.then_some(value), &CheckpointLag::default());
+        let mut facts = ProgramObservation {
             now: start,
             epoch: 1,
             has_saved: false,
@@ -202,12 +206,12 @@ mod tests {
         let acts = |second: &u64| {
             facts.now = start + Duration::from_secs(*second);
             program(*second, &mut facts);
-            stop.decide(&facts) != Action::Wait
+            stop.decide(&facts) != ShutdownAction::Wait
         };
         (0..4_000).filter(acts).collect()
     }
 
-    fn writes_until(end: u64) -> impl Fn(u64, &mut Facts) {
+    fn writes_until(end: u64) -> impl Fn(u64, &mut ProgramObservation) {
         move |second, facts| {
             if second < end {
                 facts.last_write = Some(facts.now);
@@ -219,7 +223,7 @@ mod tests {
     fn a_program_with_nothing_to_save_is_signalled_at_once() {
         assert_eq!(signals(true, false, |_, _| {}), [0, 50]);
         assert_eq!(signals(false, true, writes_until(600)), [0, 4]);
-        let outside = |_, facts: &mut Facts| facts.has_outside_signal = true;
+        let outside = |_, facts: &mut ProgramObservation| facts.has_outside_signal = true;
         assert_eq!(signals(true, false, outside), [20, 50]);
     }
 
@@ -228,7 +232,8 @@ mod tests {
         assert_eq!(signals(true, true, |_, _| {}), [30, 79]);
         assert_eq!(signals(true, true, |s, f| f.has_saved = s >= 7)[0], 7);
         assert_eq!(signals(true, true, |s, f| f.epoch = 1 + s / 3)[0], 3);
-        let is_late = |_, facts: &mut Facts| facts.save_delay = Duration::from_secs(100);
+        let is_late =
+            |_, facts: &mut ProgramObservation| facts.save_delay = Duration::from_secs(100);
         assert_eq!(signals(true, true, is_late)[0], 230);
         assert_eq!(signals(true, true, writes_until(600))[0], 604);
         assert_eq!(signals(true, true, writes_until(u64::MAX))[0], 1_800);
@@ -238,7 +243,7 @@ mod tests {
     #[test]
     fn a_program_is_not_killed_while_it_writes_unless_it_trains_on() {
         assert_eq!(signals(true, false, writes_until(600)), [0, 604]);
-        let trains = |second, facts: &mut Facts| {
+        let trains = |second, facts: &mut ProgramObservation| {
             facts.last_write = Some(facts.now);
             facts.epoch = second / 20;
         };
@@ -252,8 +257,8 @@ mod tests {
             let start = Instant::now();
             let at = |second| start + Duration::from_secs(second);
             let saves = |epoch: u64| {
-                let mut saves = Saves::default();
-                saves.last_value = Some(Value {
+                let mut saves = CheckpointLag::default();
+                saves.last_value = Some(ValueToSave {
                     step: epoch,
                     epoch,
                     save_by: at(epoch * 20 + 30),
@@ -262,12 +267,12 @@ mod tests {
                 saves.interval = Duration::from_secs(20);
                 saves
             };
-            let mut stop = Stop::new(true, start);
+            let mut stop = ProgramShutdown::new(true, start);
             stop.await_checkpoint(saves(0).last_value, &saves(0));
             (0..100).find(|second| {
                 let epoch = second / 20;
                 stop.await_middle_of_epoch(&saves(epoch));
-                let facts = Facts {
+                let facts = ProgramObservation {
                     now: at(*second),
                     epoch,
                     has_saved: false,
@@ -277,7 +282,7 @@ mod tests {
                     last_write: Some(at((*second).min(epoch * 20 + writes))),
                     has_outside_signal: false,
                 };
-                stop.decide(&facts) == Action::Terminate
+                stop.decide(&facts) == ShutdownAction::Terminate
             })
         };
         assert_eq!([signal(1), signal(12)], [Some(30), Some(37)]);

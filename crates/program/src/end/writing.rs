@@ -16,7 +16,7 @@ const CHANGE_BYTES_MIN: u64 = 1 << 20;
 const CHANGE_TIME: Duration = Duration::from_secs(4);
 
 /// Detects large writes of a program by comparing the total size of the program's files between scans.
-pub(super) struct Writing {
+pub(super) struct LargeWriteDetector {
     folders: Vec<PathBuf>,
     /// Whether the program's open files count, too. A user's folder is not scanned: it may be huge, and other programs write there.
     pub follows_open_files: bool,
@@ -27,9 +27,9 @@ pub(super) struct Writing {
     last_write: Option<Instant>,
 }
 
-impl Writing {
-    pub fn new(folders: Vec<PathBuf>) -> Writing {
-        Writing {
+impl LargeWriteDetector {
+    pub fn new(folders: Vec<PathBuf>) -> LargeWriteDetector {
+        LargeWriteDetector {
             folders,
             scans: VecDeque::new(),
             next_scan: None,
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn a_slow_disk_counts_as_writing_and_a_log_does_not() {
         for (bytes_per_scan, expected) in [(200_000, true), (50_000, false)] {
-            let mut writing = Writing::new(Vec::new());
+            let mut writing = LargeWriteDetector::new(Vec::new());
             let start = Instant::now();
             for scan in 0..100 {
                 assert!(scan > 3 || !writing.has_compared);

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::hook::Counts;
+use super::hook::HookCounts;
 
 /// tqdm writes this sequence after each state of an inner bar.
 const CURSOR_UP: &str = "\x1b[A";
@@ -14,7 +14,7 @@ const STATE_BYTES_MAX: usize = 4_096;
 const EXCLUDED_BARS_MAX: usize = 64;
 
 /// The parts of `Epoch 1:  50%|## | 4/8 [00:01<00:01, loss=0.3]`.
-struct Bar<'a> {
+struct ProgressBar<'a> {
     /// The first word.
     name: &'a str,
     count: &'a str,
@@ -24,7 +24,7 @@ struct Bar<'a> {
     end: usize,
 }
 
-fn parse(text: &str) -> Option<Bar<'_>> {
+fn parse(text: &str) -> Option<ProgressBar<'_>> {
     let is_time = |at: &usize| {
         text[*at..]
             .trim_start_matches(|c: char| c.is_ascii_digit())
@@ -40,7 +40,7 @@ fn parse(text: &str) -> Option<Bar<'_>> {
         .or(word.strip_suffix("it").zip(Some("")))?;
     let end = start + text[start..].find(']')? + 1;
     let name = text.split(|c: char| !c.is_alphabetic()).next()?;
-    Some(Bar {
+    Some(ProgressBar {
         name,
         count,
         total,
@@ -51,14 +51,14 @@ fn parse(text: &str) -> Option<Bar<'_>> {
 
 /// Identifies a bar. The total alone identifies the outer bar, since scripts rename that bar. But an inner bar may have the same total.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
+struct BarKey {
     total: String,
     name: String,
 }
 
-impl Bar<'_> {
-    fn key(&self) -> Key {
-        Key {
+impl ProgressBar<'_> {
+    fn key(&self) -> BarKey {
+        BarKey {
             total: self.total.to_owned(),
             name: self.name.to_owned(),
         }
@@ -67,14 +67,14 @@ impl Bar<'_> {
 
 /// Finds the states of progress bars in the output. A state is the text of one redraw.
 #[derive(Default)]
-pub struct States {
+pub struct BarStateScanner {
     /// The output since the last carriage return.
     text: Vec<u8>,
     /// Whether `text` has a state that `add` has already returned.
     pub has_returned_state: bool,
 }
 
-impl States {
+impl BarStateScanner {
     /// Takes a piece of a line. Returns the new states, and the moves of the cursor, each ending with a carriage return.
     pub fn add(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut found = Vec::new();
@@ -89,7 +89,7 @@ impl States {
             }
             if matches!(piece.last(), Some(b'\r' | b'\n')) {
                 found.extend(text.contains(CURSOR_UP).then(|| format!("{CURSOR_UP}\r")));
-                *self = States::default();
+                *self = BarStateScanner::default();
             }
         }
         found
@@ -107,7 +107,7 @@ pub fn without_speed(line: &str, offset: usize) -> String {
     speed.map_or_else(|| before.to_owned(), |speed| before.replacen(speed, "", 1))
 }
 
-/// Whether a text is from [`States`], and not a line.
+/// Whether a text is from [`BarStateScanner`], and not a line.
 pub fn is_state(text: &str) -> bool {
     let Some(text) = text.strip_suffix('\r') else {
         return false;
@@ -116,7 +116,7 @@ pub fn is_state(text: &str) -> bool {
 }
 
 /// A state with a value of the objective.
-struct Shown {
+struct ShownBarValue {
     text: String,
     count: String,
     total: String,
@@ -127,15 +127,15 @@ struct Shown {
 
 /// Tells outer bars from inner bars, and decides which states of a bar count as values of the objective.
 #[derive(Default)]
-pub struct Bars {
+pub struct ProgressBarTracker {
     /// The bar of the last state.
-    last: Option<Key>,
+    last: Option<BarKey>,
     /// The last bar at the end of a line.
-    ended: Option<Key>,
-    outer: Option<Key>,
+    ended: Option<BarKey>,
+    outer: Option<BarKey>,
     /// Bars that cannot be the outer bar: inner bars, and bars with a running mean.
-    excluded: BTreeSet<Key>,
-    shown: Option<Shown>,
+    excluded: BTreeSet<BarKey>,
+    shown: Option<ShownBarValue>,
     /// Whether an inner bar has been drawn since the outer bar's value was last taken.
     has_inner: bool,
     /// The last value that was stale at the end of a line.
@@ -143,15 +143,15 @@ pub struct Bars {
     /// Whether two different values were stale.
     pub shows_old_values: bool,
     /// The program's progress at the last state with a value, and when the bar first showed that value. `None` after the line ends.
-    counts: Option<(Counts, Counts)>,
+    counts: Option<(HookCounts, HookCounts)>,
     /// Whether the outer bar has optimiser steps instead of an inner bar.
     has_steps: bool,
 }
 
-impl Bars {
+impl ProgressBarTracker {
     /// Must be called before `add_state` if the hook has seen the state. A bar counts epochs if the program makes several steps and saves
     /// between the first two values. That only shows at the second value, so this returns the state with the first value.
-    pub fn add_counts(&mut self, text: &str, value: &str, counts: Counts) -> Option<String> {
+    pub fn add_counts(&mut self, text: &str, value: &str, counts: HookCounts) -> Option<String> {
         let earlier = self.counts.replace((counts, counts));
         let (last, first) = earlier?;
         let shown = self.shown.as_ref()?;
@@ -202,7 +202,7 @@ impl Bars {
         let same = before.as_ref().filter(|shown| shown.value == value);
         let is_same = same.is_some();
         let since = same.and_then(|shown| shown.since);
-        self.shown = Some(Shown {
+        self.shown = Some(ShownBarValue {
             text: text.to_owned(),
             count: bar.count.to_owned(),
             total: bar.total.to_owned(),
@@ -251,13 +251,13 @@ impl Bars {
         text
     }
 
-    fn exclude(&mut self, key: Key) {
+    fn exclude(&mut self, key: BarKey) {
         if self.excluded.len() < EXCLUDED_BARS_MAX {
             self.excluded.insert(key);
         }
     }
 
-    fn is_outer(&self, bar: &Bar<'_>) -> bool {
+    fn is_outer(&self, bar: &ProgressBar<'_>) -> bool {
         self.outer
             .as_ref()
             .is_some_and(|outer| outer.total == bar.total)
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn an_outer_bar_that_gets_another_total_keeps_its_old_value_to_itself() {
-        let mut bars = Bars::default();
+        let mut bars = ProgressBarTracker::default();
         bars.add_state("Training: 5/? [00:01]", None);
         bars.add_line("Training: 5/? [00:01]\n", None);
         bars.add_state("Validation: 0/2 [00:00]", None);

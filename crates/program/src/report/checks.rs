@@ -15,9 +15,9 @@ use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 use bonfire_runtime::protocol::spool::written_files;
 
-use self::restart::Anew;
+use self::restart::RestartDetector;
 use super::advice;
-use super::metrics::{MetricsLine, Note};
+use super::metrics::{MetricsLine, ProgramNote};
 use super::reader::ReportReader;
 
 /// Maximum number of warnings of an attempt.
@@ -28,16 +28,16 @@ const WORKERS: &str = "resources.workers";
 
 /// The evidence that an attempt collects to warn about mistakes in the program or the spec.
 #[derive(Default)]
-pub struct Checks {
+pub struct SanityChecks {
     warned_topics: BTreeSet<String>,
     /// Whether a scheduler compares trials by their epochs.
     has_scheduler: bool,
     /// Number of values of the objective that have a step, and have come before any epoch.
     step_only_value_count: u64,
-    packages: super::packages::Packages,
+    packages: super::packages::ImportedPackages,
     from_zero: bool,
     /// Set if the program continues from a checkpoint.
-    restart: Option<Anew>,
+    restart: Option<RestartDetector>,
     /// Whether `bonfire_observe.py` has seen a step of an optimiser, and so would have seen its old learning rate.
     has_optimizer: bool,
     /// Number of values of the objective.
@@ -46,15 +46,15 @@ pub struct Checks {
     is_first_trained: bool,
     /// Whether the last value came without an epoch.
     is_epoch_counted: bool,
-    /// See [`Note::Summary`].
+    /// See [`ProgramNote::Summary`].
     summary: Option<String>,
-    /// The spec's settings for `bonfire-trial` that no [`Note::Follows`] has named yet.
+    /// The spec's settings for `bonfire-trial` that no [`ProgramNote::Follows`] has named yet.
     ignored_settings: Vec<&'static str>,
 }
 
-impl Checks {
+impl SanityChecks {
     /// `sweep`: the spec with the search.
-    pub fn new(trial: &Trial<'_>, sweep: &Spec) -> Checks {
+    pub fn new(trial: &Trial<'_>, sweep: &Spec) -> SanityChecks {
         let order = &trial.begin.order;
         let from_zero = order.first_epoch == FirstEpoch::Zero;
         // A fork counts like its parent, and may save before reporting an epoch.
@@ -64,12 +64,12 @@ impl Checks {
         }
         let scheduler = sweep.search.as_ref().map(|search| search.scheduler);
         let from = order.from.as_ref();
-        Checks {
+        SanityChecks {
             has_scheduler: !matches!(scheduler, None | Some(SchedulerKind::None)),
             from_zero,
-            restart: from.map(|from| Anew::new(from.epoch, from.step)),
+            restart: from.map(|from| RestartDetector::new(from.epoch, from.step)),
             ignored_settings: settings_for_rust(&trial.spec, order.members.len()),
-            ..Checks::default()
+            ..SanityChecks::default()
         }
     }
 }
@@ -137,7 +137,10 @@ impl ReportReader<'_> {
 
     /// Must be called after the lines that were read together.
     pub(super) fn check_lines(&mut self) {
-        self.checks.restart.iter_mut().for_each(Anew::pause);
+        self.checks
+            .restart
+            .iter_mut()
+            .for_each(RestartDetector::pause);
         // The first value may come before the first step.
         if self.checks.value_count >= 2 {
             self.check_rate();
@@ -212,9 +215,9 @@ impl ReportReader<'_> {
         advice::from_files(written.keys().map(Path::new), self.program.tensorboard).or(unmatched)
     }
 
-    fn handle_note(&mut self, note: Note) {
+    fn handle_note(&mut self, note: ProgramNote) {
         match note {
-            Note::FromZero(from_zero) => {
+            ProgramNote::FromZero(from_zero) => {
                 let was = std::mem::replace(&mut self.checks.from_zero, from_zero);
                 // An earlier attempt that has left no checkpoint may have counted in another way.
                 let is_again = self.trial.id().attempt.without_member().0 > 1
@@ -227,11 +230,13 @@ impl ReportReader<'_> {
                     eprintln!("the program counts from 0, so its epoch 0 is shown as epoch 1");
                 }
             }
-            Note::Optimizer(is_seen) => self.checks.has_optimizer = is_seen,
-            Note::Follows(setting) => self.checks.ignored_settings.retain(|name| *name != setting),
-            Note::Summary(line) => self.checks.summary = line,
-            Note::Warning(topic, text) => self.warn(&topic, &text),
-            Note::EventFile(_) | Note::Time(_) | Note::Printed(_) => {}
+            ProgramNote::Optimizer(is_seen) => self.checks.has_optimizer = is_seen,
+            ProgramNote::Follows(setting) => {
+                self.checks.ignored_settings.retain(|name| *name != setting)
+            }
+            ProgramNote::Summary(line) => self.checks.summary = line,
+            ProgramNote::Warning(topic, text) => self.warn(&topic, &text),
+            ProgramNote::EventFile(_) | ProgramNote::Time(_) | ProgramNote::Printed(_) => {}
         }
     }
 

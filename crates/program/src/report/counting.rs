@@ -8,21 +8,21 @@ pub const TRAINER_METRIC: &str = "samples_per_second";
 
 /// Detects whether a program numbers epochs from 0 or from 1, and converts epochs to count from 1.
 #[derive(Debug)]
-pub struct Counting {
+pub struct EpochNumbering {
     /// `None` before the first epoch.
     from_zero: Option<bool>,
-    /// What [`Counting::take_change`] has last returned.
+    /// What [`EpochNumbering::take_change`] has last returned.
     last_returned: Option<bool>,
 }
 
-impl Counting {
-    pub fn new(first: FirstEpoch) -> Counting {
+impl EpochNumbering {
+    pub fn new(first: FirstEpoch) -> EpochNumbering {
         let from_zero = match first {
             FirstEpoch::One => Some(false),
             FirstEpoch::Zero => Some(true),
             FirstEpoch::Unknown => None,
         };
-        Counting {
+        EpochNumbering {
             from_zero,
             last_returned: None,
         }

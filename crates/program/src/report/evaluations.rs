@@ -16,7 +16,7 @@ pub const PRINTED_WAIT: Duration = Duration::from_secs(5);
 
 /// A value of the objective, with the position and the metrics that are reported with the value.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Evaluation {
+pub struct ObjectiveEvaluation {
     pub at: Position,
     pub value: f64,
     pub metrics: Vec<(String, f64)>,
@@ -25,19 +25,19 @@ pub struct Evaluation {
 }
 
 /// The epoch and the step of a line, as given by the program.
-type Place = (Option<f64>, Option<u64>);
+type LinePosition = (Option<f64>, Option<u64>);
 
 /// Holds back values of the objective until no further value is expected for the same epoch or step.
 #[derive(Debug, Default)]
-pub struct Evaluations {
+pub struct EvaluationBuffer {
     /// The step of the checkpoint from which the program continues.
     from_step: Option<u64>,
     /// Whether the values of earlier attempts after that step must still be removed.
     must_discard: bool,
     wait: Duration,
     /// The position of the last value while further values may follow there, and the step at which a value was reported for that position.
-    open: Option<(Place, Option<u64>)>,
-    held: Option<(Evaluation, Instant)>,
+    open: Option<(LinePosition, Option<u64>)>,
+    held: Option<(ObjectiveEvaluation, Instant)>,
     /// The highest step that was reported.
     last_step: Option<u64>,
     /// Whether the program has had several values at one position.
@@ -52,27 +52,27 @@ pub struct Evaluations {
     steps: Option<RangeInclusive<u64>>,
     cut_steps: Option<RangeInclusive<u64>>,
     /// A reported value of such a validation.
-    withdrawn: Option<Evaluation>,
-    ready: Vec<Evaluation>,
+    withdrawn: Option<ObjectiveEvaluation>,
+    ready: Vec<ObjectiveEvaluation>,
     notes: Vec<&'static str>,
     logged_notes: usize,
 }
 
-impl Evaluations {
+impl EvaluationBuffer {
     /// - `is_restart`: whether the trial has had an earlier attempt.
     /// - `wait`: how long the first value is held back.
-    pub fn new(from_step: Option<u64>, is_restart: bool, wait: Duration) -> Evaluations {
-        Evaluations {
+    pub fn new(from_step: Option<u64>, is_restart: bool, wait: Duration) -> EvaluationBuffer {
+        EvaluationBuffer {
             from_step,
             must_discard: is_restart,
             wait,
-            ..Evaluations::default()
+            ..EvaluationBuffer::default()
         }
     }
 
     /// Must be called first for each line. An empty line, or a line at another position, shows that the last value was final.
     pub fn begin_line(&mut self, line: &MetricsLine) {
-        let has_left = |((epoch, step), _): (Place, _)| match (step, line.step) {
+        let has_left = |((epoch, step), _): (LinePosition, _)| match (step, line.step) {
             (Some(_), Some(_)) => step != line.step,
             _ => line.epoch.is_some() && epoch != line.epoch,
         };
@@ -82,9 +82,15 @@ impl Evaluations {
     }
 
     /// Adds the objective of a line. `None`: the value is not finite, so an earlier value at this position does not count either.
-    pub fn add(&mut self, line: &MetricsLine, evaluation: Option<Evaluation>, now: Instant) {
+    pub fn add(
+        &mut self,
+        line: &MetricsLine,
+        evaluation: Option<ObjectiveEvaluation>,
+        now: Instant,
+    ) {
         let line_position = (line.epoch, line.step);
-        let is_same = |(open, _): (Place, _)| line_position != (None, None) && open.1 == line.step;
+        let is_same =
+            |(open, _): (LinePosition, _)| line_position != (None, None) && open.1 == line.step;
         if self.open.is_some_and(is_same) {
             self.has_repeated = true;
             self.note("has several values in one epoch or step; the last one counts");
@@ -93,7 +99,7 @@ impl Evaluations {
             self.open = Some((line_position, None));
         }
         self.count += 1;
-        if let Some(Evaluation { at, .. }) = &evaluation {
+        if let Some(ObjectiveEvaluation { at, .. }) = &evaluation {
             let first = self.steps.as_ref().map_or(at.step, |steps| *steps.start());
             self.steps = Some(first..=at.step);
         }
@@ -154,7 +160,7 @@ impl Evaluations {
         self.count = 0;
         let last = self.held.take().map(|(evaluation, _)| evaluation);
         let reported = reported.filter(|step| Some(*step) > self.from_step);
-        self.withdrawn = last.zip(reported).map(|(last, step)| Evaluation {
+        self.withdrawn = last.zip(reported).map(|(last, step)| ObjectiveEvaluation {
             at: Position { step, ..last.at },
             ..last
         });
@@ -164,7 +170,7 @@ impl Evaluations {
     /// Reports the held value, unless the value is later than the checkpoint at `step`. A later value at the same position still
     /// replaces the reported value.
     pub fn release_up_to(&mut self, step: u64) {
-        let is_due = |(held, _): &(Evaluation, _)| held.at.step <= step;
+        let is_due = |(held, _): &(ObjectiveEvaluation, _)| held.at.step <= step;
         if self.held.as_ref().is_some_and(is_due) && !self.is_incomplete() {
             self.release();
         }
@@ -193,7 +199,7 @@ impl Evaluations {
     }
 
     /// The evaluations to report now. Evaluations after `last_step` wait.
-    pub fn take(&mut self, now: Instant, last_step: u64) -> Vec<Evaluation> {
+    pub fn take(&mut self, now: Instant, last_step: u64) -> Vec<ObjectiveEvaluation> {
         let has_waited = |(_, since): &(_, Instant)| now.duration_since(*since) >= self.wait;
         if !self.has_repeated && (self.has_moved || self.held.as_ref().is_some_and(has_waited)) {
             self.release();
@@ -207,7 +213,7 @@ impl Evaluations {
     }
 
     /// A reported evaluation that no longer counts.
-    pub fn take_withdrawn(&mut self) -> Option<Evaluation> {
+    pub fn take_withdrawn(&mut self) -> Option<ObjectiveEvaluation> {
         self.withdrawn.take()
     }
 
@@ -231,7 +237,7 @@ mod tests {
 
     /// `script` has the words `EPOCH=VALUE`, `@STEP=VALUE`, `save`, `signal`, `next` for a printed epoch, and `wait` for a pause. Returns
     /// the reports as `STEP:VALUE`, with the steps that they replace, and a `|` after each pause.
-    fn run(mut evaluations: Evaluations, script: &str) -> String {
+    fn run(mut evaluations: EvaluationBuffer, script: &str) -> String {
         let mut position = ReportedPosition::default();
         let mut now = Instant::now();
         let mut found = Vec::new();
@@ -258,7 +264,7 @@ mod tests {
                         epoch_ends: true,
                         last: false,
                     };
-                    let evaluation = Evaluation {
+                    let evaluation = ObjectiveEvaluation {
                         at,
                         value,
                         metrics: Vec::new(),
@@ -299,7 +305,7 @@ mod tests {
                 "7:9 | 7:5(7..=7) 8:4 7:3(7..=7)",
             ),
         ] {
-            let evaluations = Evaluations::new(None, false, PRINTED_WAIT);
+            let evaluations = EvaluationBuffer::new(None, false, PRINTED_WAIT);
             assert_eq!(run(evaluations, script), expected, "{script}");
         }
     }
@@ -316,14 +322,14 @@ mod tests {
             ("1=9 1=5 signal save", "2:5"),
             ("1=9 wait 1=5 signal", "1:9 | not 1"),
         ] {
-            let evaluations = Evaluations::new(None, false, PRINTED_WAIT);
+            let evaluations = EvaluationBuffer::new(None, false, PRINTED_WAIT);
             assert_eq!(run(evaluations, script), expected, "{script}");
         }
     }
 
     #[test]
     fn the_first_new_value_replaces_those_of_a_discarded_start() {
-        let restart = |from| Evaluations::new(from, true, Duration::ZERO);
+        let restart = |from| EvaluationBuffer::new(from, true, Duration::ZERO);
         assert_eq!(run(restart(None), "1=9 2=8"), "1:9(0..=) 2:8");
         assert_eq!(run(restart(Some(2)), "2=9 3=8 4=7"), "2:9 3:8(3..=) 4:7");
     }

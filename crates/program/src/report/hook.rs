@@ -19,10 +19,10 @@ use bonfire_runtime::executor::trial::Trial;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::stat::Mode;
 
-use self::lines::Lines;
+use self::lines::PrintedLineMatcher;
 
-pub use self::lines::Counts;
-pub use self::record::{Author, Change, Fact, Record, Write};
+pub use self::lines::HookCounts;
+pub use self::record::{AnnouncedWrite, FileChangeKind, HookEvent, HookRecord, RecordAuthor};
 
 /// With this variable set to `off`, a program runs without the hook.
 const SWITCH_VARIABLE: &str = "BONFIRE_HOOK";
@@ -50,23 +50,23 @@ pub fn now() -> Duration {
 ///
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct Hook(Arc<Mutex<Reader>>);
+pub struct PythonHook(Arc<Mutex<HookPipeReader>>);
 
 /// Parses the records in the hook's pipe, and tracks the program's progress.
-struct Reader {
+struct HookPipeReader {
     folder: PathBuf,
     pipe: File,
     unfinished: Vec<u8>,
-    on_record: Box<dyn Fn(Record) + Send>,
+    on_record: Box<dyn Fn(HookRecord) + Send>,
     /// The time of the last record. Zero before the first record.
     last_time: Duration,
-    counts: Counts,
+    counts: HookCounts,
     /// The last record is a new step.
     is_training: bool,
     /// By process id. Ranks begin together, and so count the same steps.
     process_starts: BTreeMap<u32, ProcessStart>,
     growths: VecDeque<MetricsFileGrowth>,
-    lines: Lines,
+    lines: PrintedLineMatcher,
     /// A path in an earlier working directory that the program has written, and whether the path matches `checkpoint.files`.
     stray: Option<(bool, String)>,
 }
@@ -85,7 +85,7 @@ struct MetricsFileGrowth {
     before: Duration,
 }
 
-impl Hook {
+impl PythonHook {
     /// `earlier`: the working directories of earlier starts.
     ///
     /// # Errors
@@ -95,8 +95,8 @@ impl Hook {
         program: &Program,
         work: &Path,
         earlier: &[PathBuf],
-        on_record: impl Fn(Record) + Send + 'static,
-    ) -> io::Result<Hook> {
+        on_record: impl Fn(HookRecord) + Send + 'static,
+    ) -> io::Result<PythonHook> {
         let folder = trial.begin.spool.join("hook");
         fs::create_dir_all(&folder)?;
         let work = [work.canonicalize()?, work.to_owned()];
@@ -129,17 +129,17 @@ impl Hook {
             .custom_flags(libc::O_NONBLOCK)
             .open(folder.join("records"))?;
         let metrics = PrintedMetrics::new(&program.metrics).map_err(io::Error::other)?;
-        let hook = Hook(Arc::new(Mutex::new(Reader {
+        let hook = PythonHook(Arc::new(Mutex::new(HookPipeReader {
             folder,
             pipe: pipe.try_clone()?,
             unfinished: Vec::new(),
             on_record: Box::new(on_record),
             last_time: Duration::ZERO,
-            counts: Counts::default(),
+            counts: HookCounts::default(),
             is_training: false,
             process_starts: BTreeMap::new(),
             growths: VecDeque::new(),
-            lines: Lines::new(metrics, &trial.spec.objective.metric),
+            lines: PrintedLineMatcher::new(metrics, &trial.spec.objective.metric),
             stray: None,
         })));
         let reader = Arc::downgrade(&hook.0);
@@ -147,7 +147,7 @@ impl Hook {
             .name("hook".to_owned())
             .spawn(move || {
                 while let Some(reader) = reader.upgrade() {
-                    let is_training = std::mem::take(&mut Hook(reader).reader().is_training);
+                    let is_training = std::mem::take(&mut PythonHook(reader).reader().is_training);
                     if is_training {
                         std::thread::sleep(STEP_PAUSE);
                         continue;
@@ -170,7 +170,7 @@ impl Hook {
     }
 
     /// How far the script was when it drew this state of a progress bar.
-    pub fn counts_at(&self, state: &str) -> Option<Counts> {
+    pub fn counts_at(&self, state: &str) -> Option<HookCounts> {
         self.reader().lines.counts_at(state)
     }
 
@@ -192,15 +192,15 @@ impl Hook {
     }
 
     pub fn has_stepped_or_written(&self) -> bool {
-        self.reader().counts != Counts::default()
+        self.reader().counts != HookCounts::default()
     }
 
-    /// See [`Reader::stray`].
+    /// See [`HookPipeReader::stray`].
     pub fn stray(&self) -> Option<(bool, String)> {
         self.reader().stray.clone()
     }
 
-    fn reader(&self) -> MutexGuard<'_, Reader> {
+    fn reader(&self) -> MutexGuard<'_, HookPipeReader> {
         let mut reader = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut bytes = std::mem::take(&mut reader.unfinished);
         // The read ends with an error when the pipe is empty. No pipe holds more than the limit.
@@ -215,7 +215,7 @@ impl Hook {
     }
 }
 
-impl Reader {
+impl HookPipeReader {
     /// Moves `last_time` forward to at least `time`. Leaves a gap, so that another timestamp fits between two records.
     fn advance(&mut self, time: Duration) -> Duration {
         self.last_time = time.max(self.last_time + 2 * TICK);
@@ -253,7 +253,7 @@ impl Reader {
             );
         }
         let start = self.process_starts.get(&pid).copied().unwrap_or_default();
-        let author = Author {
+        let author = RecordAuthor {
             process: (0, pid),
             job,
             steps: start.steps.saturating_add(steps),
@@ -263,7 +263,7 @@ impl Reader {
                 Duration::from_nanos(began)
             },
         };
-        let emit = |fact| (self.on_record)(Record { author, time, fact });
+        let emit = |fact| (self.on_record)(HookRecord { author, time, fact });
         if bytes > self.growths.back().map_or(0, |last| last.bytes) {
             self.growths
                 .drain(..self.growths.len().saturating_sub(GROWTHS_MAX));
@@ -274,14 +274,14 @@ impl Reader {
             });
             // Printed lines reach the metrics file at any later time.
             if !self.lines.has_patterns() {
-                emit(Fact::Report);
+                emit(HookEvent::Report);
             }
         }
         self.is_training = kind == "step";
         match kind {
             "step" => {
                 self.counts.steps = self.counts.steps.max(author.steps);
-                emit(Fact::Step);
+                emit(HookEvent::Step);
             }
             "line" => text
                 .split('\r')
@@ -295,8 +295,8 @@ impl Reader {
                     .max(Some((!name.is_empty(), path.to_owned())));
             }
             _ => {
-                let fact = Fact::parse(kind, text, &self.folder)?;
-                self.counts.writes += u64::from(matches!(fact, Fact::Write(_)));
+                let fact = HookEvent::parse(kind, text, &self.folder)?;
+                self.counts.writes += u64::from(matches!(fact, HookEvent::Write(_)));
                 emit(fact);
             }
         }

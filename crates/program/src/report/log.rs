@@ -10,8 +10,8 @@ use std::time::Instant;
 use bonfire_launch::secrets::redact;
 use nix::poll::{PollFd, PollFlags, poll};
 
-use self::budget::Budget;
-use super::bars::States;
+use self::budget::LogBudget;
+use super::bars::BarStateScanner;
 
 /// Longer lines are split.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -34,13 +34,13 @@ impl Read for TimedPipe {
 }
 
 /// The thread that copies a program's output to the trial's log.
-pub struct Log {
+pub struct OutputLogger {
     thread: JoinHandle<Vec<String>>,
 }
 
-impl Log {
+impl OutputLogger {
     /// Logs the output of a pipe until all writers have closed the pipe. Calls `on_output` whenever output arrives. Calls `on_line` with
-    /// each line and with the [`States`] of progress bars.
+    /// each line and with the [`BarStateScanner`] of progress bars.
     ///
     /// # Errors
     /// No thread can be started.
@@ -49,13 +49,13 @@ impl Log {
         secrets: Vec<String>,
         on_output: impl Fn() + Send + 'static,
         mut on_line: impl FnMut(&str) + Send + 'static,
-    ) -> io::Result<Log> {
+    ) -> io::Result<OutputLogger> {
         let thread = std::thread::Builder::new().name("log".into());
         let thread = thread.spawn(move || {
             let mut pipe = BufReader::new(TimedPipe(pipe));
-            let mut lines = Budget::new(Instant::now(), print);
+            let mut lines = LogBudget::new(Instant::now(), print);
             let mut line = Vec::new();
-            let mut states = States::default();
+            let mut states = BarStateScanner::default();
             let secret_bytes_max = secrets.iter().map(String::len).max().unwrap_or(0);
             loop {
                 // Progress bars may print for a long time without a line break.
@@ -95,7 +95,7 @@ impl Log {
                 }
             }
         })?;
-        Ok(Log { thread })
+        Ok(OutputLogger { thread })
     }
 
     /// Waits for the end of the output, and returns the last lines.
@@ -138,7 +138,7 @@ mod tests {
         let (pipe, mut writer) = io::pipe().unwrap();
         let (sender, noticed) = std::sync::mpsc::channel();
         let on_output = move || sender.send(()).unwrap_or_default();
-        let log = Log::start(pipe, Vec::new(), on_output, |_| {}).unwrap();
+        let log = OutputLogger::start(pipe, Vec::new(), on_output, |_| {}).unwrap();
         writer.write_all(b"\r10 %").unwrap();
         noticed.recv().unwrap();
         drop(writer);
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn secrets_in_long_lines_are_redacted() {
         let (pipe, mut writer) = io::pipe().unwrap();
-        let log = Log::start(pipe, vec!["hunter2".to_owned()], || {}, |_| {}).unwrap();
+        let log = OutputLogger::start(pipe, vec!["hunter2".to_owned()], || {}, |_| {}).unwrap();
         let start = "x".repeat(LINE_BYTES_MAX - 3);
         writer.write_all(start.as_bytes()).unwrap();
         writer.write_all(b"hunter2 y").unwrap();

@@ -28,9 +28,9 @@ pub struct MetricsLine {
     /// Path of a file or folder that becomes a checkpoint.
     pub checkpoint: Option<String>,
     /// Set if `checkpoint` is only the part of one process.
-    pub shard: Option<Shard>,
+    pub shard: Option<CheckpointShard>,
     /// A line with a note has nothing else.
-    pub note: Option<Note>,
+    pub note: Option<ProgramNote>,
     /// When the program wrote the line, counted from 1970, if that is known.
     pub time: Option<Duration>,
     /// Whether `time` only says when the output has shown the line.
@@ -49,7 +49,7 @@ pub struct MetricsLine {
 /// What bonfire itself has seen of the program. In the file, a note is `{"bonfire": {"from_zero": true}}` and so on.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Note {
+pub enum ProgramNote {
     /// Whether the program calls the first epoch 0. The epochs of lines are already counted from 1.
     FromZero(bool),
     /// The program has opened this event file.
@@ -68,8 +68,8 @@ pub enum Note {
     Warning(String, String),
 }
 
-impl From<Note> for MetricsLine {
-    fn from(note: Note) -> MetricsLine {
+impl From<ProgramNote> for MetricsLine {
+    fn from(note: ProgramNote) -> MetricsLine {
         MetricsLine {
             note: Some(note),
             ..MetricsLine::default()
@@ -108,7 +108,7 @@ impl MetricsLine {
 
 /// One process's part of a checkpoint that all processes save together.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
-pub struct Shard {
+pub struct CheckpointShard {
     /// Counts the checkpoints of this process. The same in all processes for the same checkpoint.
     #[serde(rename = "number")]
     pub checkpoint_number: u64,
@@ -125,7 +125,7 @@ pub struct MetricsFile {
     partial: Vec<u8>,
     /// Number of lines so far.
     line_count: u64,
-    /// The time of the next line, and whether that time may be late. See [`Note::Time`].
+    /// The time of the next line, and whether that time may be late. See [`ProgramNote::Time`].
     next_time: Option<(Duration, bool)>,
     /// Joined lines have the time of the line with this metric.
     pub objective: String,
@@ -194,8 +194,9 @@ impl MetricsFile {
         };
         let time = self.next_time.take();
         if let Ok(line) = &mut parsed {
-            if let Some(Note::Time(next_time) | Note::Printed(next_time)) = line.note {
-                self.next_time = Some((next_time, matches!(line.note, Some(Note::Time(_)))));
+            if let Some(ProgramNote::Time(next_time) | ProgramNote::Printed(next_time)) = line.note
+            {
+                self.next_time = Some((next_time, matches!(line.note, Some(ProgramNote::Time(_)))));
                 return;
             }
             line.time = time.map(|(time, _)| time);
@@ -225,7 +226,7 @@ fn parse(line: &str) -> Result<MetricsLine, String> {
     let quoted = quote_non_finite(line.as_bytes());
     let values: Map<String, Value> =
         serde_json::from_slice(&quoted).map_err(|e| format!("not a JSON object: {e}"))?;
-    if let Some(Ok(note)) = values.get("bonfire").map(Note::deserialize) {
+    if let Some(Ok(note)) = values.get("bonfire").map(ProgramNote::deserialize) {
         return Ok(note.into());
     }
     let mut parsed = MetricsLine::default();

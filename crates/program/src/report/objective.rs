@@ -7,7 +7,7 @@ use bonfire_domain::spec::Program;
 use bonfire_runtime::executor::trial::{Position, Trial};
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 
-use super::evaluations::{Evaluation, Evaluations, PRINTED_WAIT};
+use super::evaluations::{EvaluationBuffer, ObjectiveEvaluation, PRINTED_WAIT};
 use super::metrics::MetricsLine;
 use super::reader::ReportReader;
 
@@ -22,15 +22,15 @@ pub struct ReportedValue {
     pub is_saved: bool,
 }
 
-/// Creates the [`Evaluations`] of a new attempt. Logged values are meant as results, so only printed values wait.
-pub fn evaluations(trial: &Trial<'_>, program: &Program) -> Evaluations {
+/// Creates the [`EvaluationBuffer`] of a new attempt. Logged values are meant as results, so only printed values wait.
+pub fn evaluations(trial: &Trial<'_>, program: &Program) -> EvaluationBuffer {
     let wait = if program.metrics.is_empty() {
         Duration::ZERO
     } else {
         PRINTED_WAIT
     };
     let from_step = trial.begin.order.from.as_ref().map(|from| from.step);
-    Evaluations::new(from_step, trial.id().attempt.without_member().0 > 1, wait)
+    EvaluationBuffer::new(from_step, trial.id().attempt.without_member().0 > 1, wait)
 }
 
 impl ReportReader<'_> {
@@ -66,7 +66,7 @@ impl ReportReader<'_> {
     fn add_value(&mut self, line: &MetricsLine, at: Position, value: Option<f64>) {
         let metrics = self.reported.last_values.clone().into_iter().collect();
         if self.trial.spec.replaces_values() {
-            let evaluation = value.map(|value| Evaluation {
+            let evaluation = value.map(|value| ObjectiveEvaluation {
                 at,
                 value,
                 metrics,
@@ -86,22 +86,22 @@ impl ReportReader<'_> {
         value.filter(|_| !self.is_cut_short(step))
     }
 
-    /// See [`Evaluations::is_cut_short`].
+    /// See [`EvaluationBuffer::is_cut_short`].
     pub fn is_cut_short(&self, step: u64) -> bool {
         self.evaluations.is_cut_short(step)
     }
 
-    /// See [`Evaluations::close`].
+    /// See [`EvaluationBuffer::close`].
     pub fn close_evaluation(&mut self) {
         self.evaluations.close();
     }
 
-    /// See [`Evaluations::interrupt`].
+    /// See [`EvaluationBuffer::interrupt`].
     pub fn interrupt_evaluation(&mut self) {
         self.evaluations.interrupt();
     }
 
-    /// See [`Evaluations::release_up_to`].
+    /// See [`EvaluationBuffer::release_up_to`].
     pub fn release_values_up_to(&mut self, step: u64) {
         self.evaluations.release_up_to(step);
     }
@@ -112,7 +112,7 @@ impl ReportReader<'_> {
         for note in self.evaluations.take_notes() {
             eprintln!("{} {note}", self.trial.spec.objective.metric);
         }
-        if let Some(Evaluation { at, value, .. }) = self.evaluations.take_withdrawn() {
+        if let Some(ObjectiveEvaluation { at, value, .. }) = self.evaluations.take_withdrawn() {
             let step = at.step;
             let epoch = at.epoch;
             let message = ExecutorMessage::Withdrawn { step, epoch, value };
@@ -121,7 +121,7 @@ impl ReportReader<'_> {
         if due.is_empty() {
             return;
         }
-        for Evaluation {
+        for ObjectiveEvaluation {
             at,
             value,
             metrics,

@@ -4,13 +4,13 @@
 
 use bonfire_domain::order::FirstEpoch;
 
-use super::metrics::{MetricsLine, Note};
+use super::metrics::{MetricsLine, ProgramNote};
 
 /// A line of the metrics file, or the reason why the line is invalid.
-type Line = Result<MetricsLine, String>;
+type LineResult = Result<MetricsLine, String>;
 
 /// Shifts the epochs in a program's own lines, so that checkpoints have the same epochs as printed values and scalars.
-pub struct OwnEpochs {
+pub struct OwnEpochAligner {
     /// Whether the epochs in the output or in event files count from 0. `None` before the first such epoch.
     from_zero: Option<bool>,
     /// Whether the program's own lines count from 0. `None` before the first such line.
@@ -23,9 +23,9 @@ pub struct OwnEpochs {
     held: Vec<MetricsLine>,
 }
 
-impl OwnEpochs {
-    pub fn new(first: FirstEpoch, from_epoch: u64) -> OwnEpochs {
-        OwnEpochs {
+impl OwnEpochAligner {
+    pub fn new(first: FirstEpoch, from_epoch: u64) -> OwnEpochAligner {
+        OwnEpochAligner {
             from_zero: (first != FirstEpoch::Unknown).then_some(first == FirstEpoch::Zero),
             is_shifted: None,
             from_epoch: from_epoch as f64,
@@ -35,7 +35,7 @@ impl OwnEpochs {
     }
 
     /// Returns the lines with corrected epochs. Own lines have no time.
-    pub fn count(&mut self, lines: Vec<Line>, has_ended: bool) -> Vec<Line> {
+    pub fn count(&mut self, lines: Vec<LineResult>, has_ended: bool) -> Vec<LineResult> {
         let mut counted = Vec::with_capacity(lines.len());
         for line in lines {
             let Ok(line) = line else {
@@ -43,7 +43,7 @@ impl OwnEpochs {
                 continue;
             };
             let is_first_save = line.checkpoint.is_some() && line.epoch == Some(0.0);
-            if let Some(Note::FromZero(from_zero)) = line.note {
+            if let Some(ProgramNote::FromZero(from_zero)) = line.note {
                 self.from_zero = Some(from_zero);
             } else if is_first_save && self.from_zero.is_none() {
                 self.held.push(line);
@@ -61,7 +61,7 @@ impl OwnEpochs {
         counted
     }
 
-    fn release(&mut self, counted: &mut Vec<Line>) {
+    fn release(&mut self, counted: &mut Vec<LineResult>) {
         for line in std::mem::take(&mut self.held) {
             counted.push(Ok(self.shift(line)));
         }
@@ -109,7 +109,7 @@ mod tests {
         ] {
             let line = |word: &str| {
                 Ok(match word {
-                    "zero" | "one" => Note::FromZero(word == "zero").into(),
+                    "zero" | "one" => ProgramNote::FromZero(word == "zero").into(),
                     _ => MetricsLine {
                         epoch: word[1..].parse().ok(),
                         time: word.starts_with('p').then_some(Duration::ZERO),
@@ -118,8 +118,8 @@ mod tests {
                     },
                 })
             };
-            let lines: Vec<Line> = script.split(' ').map(line).collect();
-            let lines = OwnEpochs::new(first, from).count(lines, true);
+            let lines: Vec<LineResult> = script.split(' ').map(line).collect();
+            let lines = OwnEpochAligner::new(first, from).count(lines, true);
             let saves = lines.iter().flatten().filter(|l| l.checkpoint.is_some());
             let epochs: Vec<f64> = saves.filter_map(|line| line.epoch).collect();
             assert_eq!(epochs, expected, "{script}");

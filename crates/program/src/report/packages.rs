@@ -16,12 +16,12 @@ const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// Polls the list of Python packages that a program has imported.
 #[derive(Default)]
-pub struct Packages {
+pub struct ImportedPackages {
     read_at: Option<Instant>,
     reported_count: usize,
 }
 
-impl Packages {
+impl ImportedPackages {
     /// All packages, if a report is due and the list has grown.
     pub fn read(&mut self, metrics: &Path, has_ended: bool) -> Option<Vec<String>> {
         if !has_ended && self.read_at.get_or_insert_with(Instant::now).elapsed() < READ_INTERVAL {

@@ -120,7 +120,7 @@ impl ReportedPosition {
 
 #[cfg(test)]
 mod tests {
-    use super::super::metrics::Shard;
+    use super::super::metrics::CheckpointShard;
     use super::*;
 
     /// Checks the steps of some lines, each given by its step, its epoch and its metric. A line without a metric has a checkpoint.
@@ -230,7 +230,7 @@ mod tests {
         };
         let part = |checkpoint_number| MetricsLine {
             checkpoint: Some("model".to_owned()),
-            shard: Some(Shard {
+            shard: Some(CheckpointShard {
                 checkpoint_number,
                 processes: 2,
             }),

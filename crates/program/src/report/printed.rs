@@ -9,10 +9,10 @@ use bonfire_domain::order::FirstEpoch;
 use bonfire_domain::spec::PrintedMetrics;
 use serde_json::{Map, Value, json};
 
-use super::bars::{Bars, is_bar, is_state, without_speed};
-use super::counting::{Counting, TRAINER_METRIC};
-use super::hook::Hook;
-use super::summary::Summary;
+use super::bars::{ProgressBarTracker, is_bar, is_state, without_speed};
+use super::counting::{EpochNumbering, TRAINER_METRIC};
+use super::hook::PythonHook;
+use super::summary::SummaryDetector;
 
 /// The metrics that give the position of the other metrics.
 const POSITION_METRICS: [&str; 2] = ["epoch", "step"];
@@ -25,35 +25,39 @@ const BAR_WARNING: &str = "a progress bar goes on showing a value of the objecti
 before, values and checkpoints are one epoch apart: print a line after each validation, and let the pattern in metrics match only that";
 
 /// Finds metrics in a program's output with the spec's patterns, and appends the matches to the metrics file.
-pub struct Printed {
-    pub hook: Option<Hook>,
+pub struct PrintedMetricsRecorder {
+    pub hook: Option<PythonHook>,
     metrics: PrintedMetrics,
     /// The last epoch and step. Many programs print the position in a separate line.
     position: Map<String, Value>,
     /// Empty if the spec has no objective.
     objective: String,
-    summary: Summary,
-    bars: Bars,
+    summary: SummaryDetector,
+    bars: ProgressBarTracker,
     /// Whether a state of a progress bar has shown epoch 0. The bar's line may only end in a later epoch.
     has_bar_of_zero: bool,
-    counting: Counting,
+    counting: EpochNumbering,
     /// While the program has only printed epoch 0, and no metric in that epoch: the letters before that number in each line.
     headings: Option<Vec<String>>,
     /// The time of the last recorded line, counted from 1970.
     time: Duration,
 }
 
-impl Printed {
-    pub fn new(metrics: PrintedMetrics, first_epoch: FirstEpoch, objective: &str) -> Printed {
-        Printed {
+impl PrintedMetricsRecorder {
+    pub fn new(
+        metrics: PrintedMetrics,
+        first_epoch: FirstEpoch,
+        objective: &str,
+    ) -> PrintedMetricsRecorder {
+        PrintedMetricsRecorder {
             hook: None,
             metrics,
             position: Map::new(),
             objective: objective.to_owned(),
-            summary: Summary::default(),
-            bars: Bars::default(),
+            summary: SummaryDetector::default(),
+            bars: ProgressBarTracker::default(),
             has_bar_of_zero: false,
-            counting: Counting::new(first_epoch),
+            counting: EpochNumbering::new(first_epoch),
             headings: (first_epoch == FirstEpoch::Unknown).then(Vec::new),
             time: Duration::ZERO,
         }
@@ -276,16 +280,16 @@ pub(super) fn without_colours(line: &str) -> String {
 mod tests {
     use super::*;
 
-    impl Printed {
+    impl PrintedMetricsRecorder {
         fn read(&mut self, line: &str) -> Option<String> {
             Some(self.read_all(line).pop()?.1)
         }
     }
 
-    fn printed(patterns: &[(&str, &str)], first_epoch: FirstEpoch) -> Printed {
+    fn printed(patterns: &[(&str, &str)], first_epoch: FirstEpoch) -> PrintedMetricsRecorder {
         let owned = |(name, pattern): &(&str, &str)| ((*name).to_owned(), (*pattern).to_owned());
         let metrics = PrintedMetrics::new(&patterns.iter().map(owned).collect());
-        Printed::new(metrics.unwrap(), first_epoch, "loss")
+        PrintedMetricsRecorder::new(metrics.unwrap(), first_epoch, "loss")
     }
 
     #[test]

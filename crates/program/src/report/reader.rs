@@ -8,14 +8,14 @@ use bonfire_domain::spec::{Program, Spec};
 use bonfire_runtime::executor::trial::{Position, Trial};
 use bonfire_runtime::machine::clock;
 
-use super::checks::Checks;
-use super::evaluations::Evaluations;
+use super::checks::SanityChecks;
+use super::evaluations::EvaluationBuffer;
 use super::metrics::MetricsLine;
 use super::objective::{self, ReportedValue};
 use super::objective_values::ObjectiveValues;
 use super::position::ReportedPosition;
-use super::reported::Reported;
-use super::sources::Sources;
+use super::reported::ReportedMetrics;
+use super::sources::ReportSources;
 
 /// Maximum number of invalid lines that are logged.
 const LOGGED_PROBLEMS_MAX: u32 = 10;
@@ -24,14 +24,14 @@ const LOGGED_PROBLEMS_MAX: u32 = 10;
 pub struct ReportReader<'a> {
     pub(super) trial: &'a Trial<'a>,
     pub(super) program: &'a Program,
-    pub(super) sources: Sources,
+    pub(super) sources: ReportSources,
     pub(super) metrics_path: PathBuf,
-    pub(super) checks: Checks,
+    pub(super) checks: SanityChecks,
     invalid_line_count: u32,
-    pub(super) reported: Reported,
+    pub(super) reported: ReportedMetrics,
     pub(super) position: ReportedPosition,
     pub(super) objective_values: ObjectiveValues,
-    pub(super) evaluations: Evaluations,
+    pub(super) evaluations: EvaluationBuffer,
     pub(super) is_at_rung: bool,
     pub(super) is_after_rung: bool,
 }
@@ -42,7 +42,7 @@ impl<'a> ReportReader<'a> {
         trial: &'a Trial<'a>,
         program: &'a Program,
         sweep: &Spec,
-        sources: Sources,
+        sources: ReportSources,
         metrics_path: PathBuf,
     ) -> ReportReader<'a> {
         let from = trial.begin.order.from.as_ref();
@@ -51,9 +51,9 @@ impl<'a> ReportReader<'a> {
             program,
             sources,
             metrics_path,
-            checks: Checks::new(trial, sweep),
+            checks: SanityChecks::new(trial, sweep),
             invalid_line_count: 0,
-            reported: Reported::default(),
+            reported: ReportedMetrics::default(),
             position: from.map(ReportedPosition::after).unwrap_or_default(),
             objective_values: from.map(ObjectiveValues::after).unwrap_or_default(),
             evaluations: objective::evaluations(trial, program),
@@ -71,7 +71,7 @@ impl<'a> ReportReader<'a> {
         lines
     }
 
-    /// See [`Sources::read_until`].
+    /// See [`ReportSources::read_until`].
     pub fn read_until(&self, began: Duration) -> Duration {
         self.sources.read_until(began)
     }

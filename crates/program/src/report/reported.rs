@@ -12,7 +12,7 @@ const NAMES_MAX: usize = 50;
 
 /// The metrics that a program has reported so far. Explains a missing objective to the user.
 #[derive(Debug, Default)]
-pub struct Reported {
+pub struct ReportedMetrics {
     /// The last value of each metric. Metrics that requirements or further objectives use may be reported before the objective.
     pub last_values: BTreeMap<String, f64>,
     /// The metrics with a value that was left out, each with the reason.
@@ -20,7 +20,7 @@ pub struct Reported {
     has_warned: bool,
 }
 
-impl Reported {
+impl ReportedMetrics {
     /// Adds a line, and returns messages for the log.
     pub fn add(&mut self, line: &MetricsLine) -> Vec<String> {
         self.last_values.extend(line.metrics.iter().cloned());
@@ -113,8 +113,8 @@ impl Reported {
 mod tests {
     use super::*;
 
-    fn reported(metric: &str) -> Reported {
-        let mut reported = Reported::default();
+    fn reported(metric: &str) -> ReportedMetrics {
+        let mut reported = ReportedMetrics::default();
         let line = MetricsLine {
             metrics: vec![(metric.to_owned(), 0.5)],
             not_numbers: vec!["stage".to_owned()],

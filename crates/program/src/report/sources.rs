@@ -9,11 +9,11 @@ use bonfire_domain::spec::{Program, Spec};
 use bonfire_launch::parameter_file::ParameterFile;
 use bonfire_runtime::executor::trial::Trial;
 
-use super::checks::{changed_rates, parameters::Unread};
-use super::metrics::{MetricsFile, MetricsLine, Note};
-use super::own_epochs::OwnEpochs;
+use super::checks::{changed_rates, parameters::UnreadParameters};
+use super::metrics::{MetricsFile, MetricsLine, ProgramNote};
+use super::own_epochs::OwnEpochAligner;
 use super::tensorboard::EventFiles;
-use crate::folder::Folder;
+use crate::folder::AttemptFolder;
 
 /// Environment variable that tells `bonfire_observe.py` what to observe.
 const OBSERVE_VARIABLE: &str = "BONFIRE_OBSERVE";
@@ -21,23 +21,23 @@ const OBSERVE_VARIABLE: &str = "BONFIRE_OBSERVE";
 const FILE_TICK: Duration = Duration::from_millis(10);
 
 /// Merges a program's metrics file and event files into one sequence of lines.
-pub struct Sources {
+pub struct ReportSources {
     file: MetricsFile,
     events: Option<EventFiles>,
-    own_epochs: OwnEpochs,
+    own_epochs: OwnEpochAligner,
     /// Set if the program can get some parameters only from the parameter file.
-    pub unread: Option<Unread>,
+    pub unread: Option<UnreadParameters>,
 }
 
-impl Sources {
+impl ReportSources {
     /// Must be called when all files are in place, before the program starts. `sweep`: the spec with the search.
     pub(crate) fn prepare(
         trial: &Trial<'_>,
         program: &Program,
         sweep: &Spec,
-        folder: &Folder,
+        folder: &AttemptFolder,
         variables: &mut BTreeMap<String, String>,
-    ) -> Sources {
+    ) -> ReportSources {
         let order = &trial.begin.order;
         let is_reporter = trial.is_reporter();
         let reads_events = is_reporter && program.tensorboard;
@@ -67,7 +67,7 @@ impl Sources {
                 .and_then(|name| ParameterFile::read(&folder.work.join(name)).ok());
             let mut parameters = order.parameters.clone();
             parameters.retain(|name, _| file.as_ref().is_none_or(|file| !file.has(name)));
-            Unread::watch(program, sweep, &parameters, &folder.params)
+            UnreadParameters::watch(program, sweep, &parameters, &folder.params)
         };
         let first_epoch = if reads_events {
             order.first_epoch
@@ -77,8 +77,8 @@ impl Sources {
         let from_epoch = order.from.as_ref().map_or(0, |from| from.epoch);
         let mut file = MetricsFile::new(folder.metrics.clone());
         file.objective.clone_from(&trial.spec.objective.metric);
-        Sources {
-            own_epochs: OwnEpochs::new(first_epoch, from_epoch),
+        ReportSources {
+            own_epochs: OwnEpochAligner::new(first_epoch, from_epoch),
             file,
             events: reads_events
                 .then(|| EventFiles::new(trial, program, &folder.work, &folder.private)),
@@ -107,7 +107,7 @@ impl Sources {
         let mut has_checkpoint = false;
         for line in lines.iter().flatten() {
             has_checkpoint |= line.checkpoint.is_some();
-            if let Some(Note::EventFile(path)) = &line.note {
+            if let Some(ProgramNote::EventFile(path)) = &line.note {
                 events.add(path);
             }
         }

@@ -7,15 +7,15 @@ const WORDINGS_MAX: usize = 64;
 const QUOTED_CHARS_MAX: usize = 100;
 
 /// The last epoch and step that a program has printed.
-pub type Place = (Option<f64>, Option<f64>);
+pub type PrintedPosition = (Option<f64>, Option<f64>);
 
 /// Detects a final summary, such as a test result, among the printed lines with the objective.
 #[derive(Default)]
-pub struct Summary {
+pub struct SummaryDetector {
     /// The words before the value in each line, and how often each wording has occurred.
     wordings: BTreeMap<String, u64>,
     /// The furthest position, and the number of values at that position.
-    position: Place,
+    position: PrintedPosition,
     count: u64,
     /// The fewest and the most values at the earlier positions.
     count_range: Option<(u64, u64)>,
@@ -27,14 +27,14 @@ pub struct Summary {
     found: Option<String>,
 }
 
-impl Summary {
+impl SummaryDetector {
     /// Takes a line with the objective, and the text before the value. Returns the verdict if the verdict has changed.
     pub fn add(
         &mut self,
         line: &str,
         before: &str,
         value: Option<f64>,
-        position: Place,
+        position: PrintedPosition,
     ) -> Option<Option<&str>> {
         // Not "3ms", which may become "900us".
         let words = before.split(|c: char| !c.is_alphanumeric());
@@ -97,7 +97,7 @@ mod tests {
             ("start loss 3;epoch loss 2", false),
             ("frozen loss 3;frozen loss 2;all loss 2.5;all loss 1", false),
         ] {
-            let mut summary = Summary::default();
+            let mut summary = SummaryDetector::default();
             let mut is_found = false;
             let mut epoch = None;
             for line in output.split(';') {

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use bonfire_domain::spec::Program;
 use bonfire_runtime::executor::trial::Trial;
 
-use self::event::{Decoder, read_record};
-use self::lines::{Lines, Scalar};
+use self::event::{EventDecoder, read_record};
+use self::lines::{EventScalar, ScalarGrouper};
 use super::hook::now;
-use super::metrics::{MetricsLine, Note};
+use super::metrics::{MetricsLine, ProgramNote};
 
 /// Maximum number of files that are read.
 const FILES_MAX: usize = 1_000;
@@ -48,7 +48,7 @@ pub struct EventFiles {
     files: BTreeMap<PathBuf, EventFile>,
     started: Duration,
     next_search: Instant,
-    lines: Lines,
+    lines: ScalarGrouper,
     /// Whether checkpoints are paired with values by time.
     needs_times: bool,
 }
@@ -59,7 +59,7 @@ struct EventFile {
     number: usize,
     /// The end of the last complete record.
     offset: u64,
-    decoder: Decoder,
+    decoder: EventDecoder,
     /// The time of the first event.
     began: Option<Duration>,
     /// When the file was last read to the end.
@@ -87,7 +87,7 @@ impl EventFiles {
             files: BTreeMap::new(),
             started: now(),
             next_search: Instant::now(),
-            lines: Lines::new(objective, judged, order.first_epoch, order.from.as_ref()),
+            lines: ScalarGrouper::new(objective, judged, order.first_epoch, order.from.as_ref()),
             needs_times: !program.checkpoint_files.is_empty(),
         }
     }
@@ -105,7 +105,7 @@ impl EventFiles {
         }
     }
 
-    /// See [`Sources::read_until`](super::sources::Sources::read_until).
+    /// See [`Sources::read_until`](super::sources::ReportSources::read_until).
     pub fn read_until(&self, began: Duration) -> Duration {
         self.lines
             .oldest_time()
@@ -157,7 +157,7 @@ impl EventFiles {
                 "scalars reach their event file {} s late, so checkpoints may get the wrong epoch and value, or none: call flush() on the writer after each evaluation",
                 delay.as_secs()
             );
-            lines.push(Note::Warning("late-events".to_owned(), text).into());
+            lines.push(ProgramNote::Warning("late-events".to_owned(), text).into());
         }
         lines
     }
@@ -170,7 +170,7 @@ impl EventFile {
         path: &Path,
         folder: &Path,
         started: Duration,
-        scalars: &mut Vec<Scalar>,
+        scalars: &mut Vec<EventScalar>,
     ) -> io::Result<()> {
         let metadata = fs::metadata(path)?;
         let bytes = metadata.len();
@@ -194,7 +194,7 @@ impl EventFile {
             if began < started && event.time < started {
                 continue;
             }
-            scalars.extend(event.scalars.into_iter().map(|(tag, value)| Scalar {
+            scalars.extend(event.scalars.into_iter().map(|(tag, value)| EventScalar {
                 folder: folder.to_owned(),
                 file: (self.number, began),
                 tag,

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 /// The position of a reported value of the objective, and the deadline for the program to begin the checkpoint of that value.
 #[derive(Clone, Copy, Debug)]
-pub struct Value {
+pub struct ValueToSave {
     pub step: u64,
     pub epoch: u64,
     /// No save is expected to begin after this time, unless the program has been that late before.
@@ -13,8 +13,8 @@ pub struct Value {
 
 /// How far the checkpoints of a program are behind its values.
 #[derive(Debug, Default)]
-pub struct Saves {
-    pub last_value: Option<Value>,
+pub struct CheckpointLag {
+    pub last_value: Option<ValueToSave>,
     pub reported_at: Option<Instant>,
     /// The time between the last two values.
     pub interval: Duration,
@@ -27,7 +27,7 @@ pub struct Saves {
     doubted_after: Option<u64>,
 }
 
-impl Saves {
+impl CheckpointLag {
     pub fn add_checkpoint(&mut self, step: u64) {
         self.checkpoint_count += 1;
         self.saved_step = self.saved_step.max(Some(step));
@@ -46,7 +46,7 @@ impl Saves {
         self.delay = self.delay.max(delay);
     }
 
-    pub fn unsaved_value(&self) -> Option<Value> {
+    pub fn unsaved_value(&self) -> Option<ValueToSave> {
         self.last_value
             .filter(|value| Some(value.step) > self.saved_step)
     }
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn later_values_count_when_a_checkpoint_has_them() {
-        let mut saves = Saves::default();
+        let mut saves = CheckpointLag::default();
         saves.doubt_values_after(3);
         saves.add_checkpoint(2);
         assert_eq!(saves.last_counted_step(), 3);

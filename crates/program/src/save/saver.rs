@@ -8,10 +8,10 @@ use bonfire_runtime::executor::trial::{Position, Trial};
 use bonfire_runtime::protocol::spool::note_checkpoint;
 
 use super::checkpoint::PendingCheckpoint;
-use super::lag::{Saves, Value};
-use super::shards::{Shards, delete};
-use super::watched::Watched;
-use crate::folder::Folder;
+use super::lag::{CheckpointLag, ValueToSave};
+use super::shards::{CheckpointWriter, delete};
+use super::watched::WatchedCheckpoints;
+use crate::folder::AttemptFolder;
 use crate::report::metrics::MetricsLine;
 use crate::report::objective::ReportedValue;
 use crate::report::reader::ReportReader;
@@ -27,20 +27,20 @@ pub struct CheckpointSaver<'a> {
     /// The folder that `BONFIRE_SAVES` names.
     saves_folder: PathBuf,
     pub(super) metrics_path: PathBuf,
-    pub(super) shards: Shards,
+    pub(super) shards: CheckpointWriter,
     /// Set if this worker saves what `checkpoint.files` names.
-    pub(super) watched: Option<Watched>,
+    pub(super) watched: Option<WatchedCheckpoints>,
     pub(super) checkpoint_count: u64,
     pub(super) is_saved_at_rung: bool,
-    pub(super) lag: Saves,
+    pub(super) lag: CheckpointLag,
 }
 
 impl<'a> CheckpointSaver<'a> {
     pub fn new(
         trial: &'a Trial<'a>,
-        folder: &Folder,
-        shards: Shards,
-        watched: Option<Watched>,
+        folder: &AttemptFolder,
+        shards: CheckpointWriter,
+        watched: Option<WatchedCheckpoints>,
     ) -> CheckpointSaver<'a> {
         CheckpointSaver {
             trial,
@@ -51,7 +51,7 @@ impl<'a> CheckpointSaver<'a> {
             watched,
             checkpoint_count: 0,
             is_saved_at_rung: false,
-            lag: Saves::default(),
+            lag: CheckpointLag::default(),
         }
     }
 
@@ -136,7 +136,7 @@ impl<'a> CheckpointSaver<'a> {
         } else {
             Duration::ZERO
         };
-        self.lag.last_value = Some(Value {
+        self.lag.last_value = Some(ValueToSave {
             step: at.step,
             epoch: at.epoch,
             save_by: Instant::now() + wait,
@@ -149,7 +149,8 @@ impl<'a> CheckpointSaver<'a> {
     }
 
     fn note_save(&mut self, at: Position) {
-        let is_at_checkpoint = |value: Value| (value.step, value.epoch) == (at.step, at.epoch);
+        let is_at_checkpoint =
+            |value: ValueToSave| (value.step, value.epoch) == (at.step, at.epoch);
         if self.lag.unsaved_value().is_some_and(is_at_checkpoint)
             && let Some(time) = self.lag.reported_at
         {
@@ -173,13 +174,13 @@ impl<'a> CheckpointSaver<'a> {
         self.is_saved_at_rung
     }
 
-    pub fn lag(&self) -> &Saves {
+    pub fn lag(&self) -> &CheckpointLag {
         &self.lag
     }
 
     /// Called when the program gets time to save before its end. Returns the value that still lacks its checkpoint. Later values then
     /// count only with a checkpoint.
-    pub fn begin_last_save(&mut self) -> Option<Value> {
+    pub fn begin_last_save(&mut self) -> Option<ValueToSave> {
         let awaited = self.lag.unsaved_value()?;
         if self.is_known_to_save() {
             self.lag.doubt_values_after(awaited.step);
@@ -187,7 +188,7 @@ impl<'a> CheckpointSaver<'a> {
         Some(awaited)
     }
 
-    /// See [`Saves::trust_values`].
+    /// See [`CheckpointLag::trust_values`].
     pub fn trust_values(&mut self) {
         self.lag.trust_values();
     }

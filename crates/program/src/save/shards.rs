@@ -22,11 +22,11 @@ use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::{BlobSocket, ExecutorMessage};
 
-use self::offer::{Agreed, Offer, agree};
-use self::waiting::{Key, Waiting};
+use self::offer::{AgreedTransfer, TransferOffer, agree};
+use self::waiting::{CheckpointWriteQueue, QueuedCheckpointKey};
 use super::checkpoint::{PendingCheckpoint, append, new_archive};
 use crate::folder::{BESIDE, copy};
-use crate::report::metrics::Shard;
+use crate::report::metrics::CheckpointShard;
 
 /// Maximum number of bytes that a worker sends at once.
 const PIECE_BYTES: usize = 4 << 20;
@@ -34,10 +34,10 @@ const PIECE_BYTES: usize = 4 << 20;
 const TAGS_PER_CHECKPOINT: u64 = 1 << 32;
 
 /// A task for the writer thread, such as writing a checkpoint.
-type WriteTask = Box<dyn FnOnce(&mut OtherWorkers) + Send>;
+type WriteTask = Box<dyn FnOnce(&mut PeerWorkers) + Send>;
 
 /// What the processes of this worker have saved for a checkpoint.
-struct LocalFiles {
+struct LocalShardFiles {
     checkpoint_number: u64,
     epoch: u64,
     folder: PathBuf,
@@ -48,19 +48,19 @@ struct LocalFiles {
 }
 
 /// Collects the files that the processes of this worker save, and writes the checkpoints on a background thread.
-pub struct Shards {
+pub struct CheckpointWriter {
     folder: PathBuf,
     /// For each incomplete checkpoint: how many processes of this worker have saved their files, and whether all could be read.
     incomplete: BTreeMap<u64, (u64, bool)>,
     workers: u64,
-    waiting: Waiting,
+    waiting: CheckpointWriteQueue,
     /// The thread that writes the checkpoints.
     writer: Option<(Sender<WriteTask>, JoinHandle<bool>)>,
-    /// Whether another worker had ended or was lost before [`Shards::finish`].
+    /// Whether another worker had ended or was lost before [`CheckpointWriter::finish`].
     pub misses_worker: bool,
 }
 
-impl Shards {
+impl CheckpointWriter {
     /// `group`: the other workers of the program. `socket`: for uploads. `all_upload`: the leader has said that all workers can upload.
     ///
     /// # Errors
@@ -71,24 +71,24 @@ impl Shards {
         group: Option<Group>,
         socket: Option<BlobSocket>,
         all_upload: bool,
-    ) -> io::Result<Shards> {
+    ) -> io::Result<CheckpointWriter> {
         let workers = group.as_ref().map_or(1, Group::size) as u64;
         let peers = match group {
-            Some(group) => OtherWorkers::Connected {
+            Some(group) => PeerWorkers::Connected {
                 group,
                 socket,
                 all_upload,
             },
-            None => OtherWorkers::None,
+            None => PeerWorkers::None,
         };
         let (sender, receiver) = channel();
         let thread = std::thread::Builder::new().name("shards".to_owned());
         let thread = thread.spawn(move || write_all(peers, &receiver))?;
-        Ok(Shards {
+        Ok(CheckpointWriter {
             folder,
             incomplete: BTreeMap::new(),
             workers,
-            waiting: Waiting::new(trial, workers > 1),
+            waiting: CheckpointWriteQueue::new(trial, workers > 1),
             writer: Some((sender, thread)),
             misses_worker: false,
         })
@@ -115,7 +115,7 @@ impl Shards {
         self.send(move |_| outbox.send(&ExecutorMessage::CheckpointValue { step, value }));
     }
 
-    fn send(&self, task: impl FnOnce(&mut OtherWorkers) + Send + 'static) {
+    fn send(&self, task: impl FnOnce(&mut PeerWorkers) + Send + 'static) {
         if let Some((sender, _)) = &self.writer {
             // A thread that has ended has already reported why.
             let _ = sender.send(Box::new(task));
@@ -131,7 +131,7 @@ impl Shards {
     /// `path` cannot be read, or another process has saved a different file with the same name.
     pub fn add(
         &mut self,
-        shard: Shard,
+        shard: CheckpointShard,
         epoch: u64,
         path: &Path,
         is_copy: bool,
@@ -145,7 +145,7 @@ impl Shards {
         *saved += 1;
         *is_complete &= collected.is_ok();
         if *saved >= shard.processes.div_ceil(self.workers) {
-            let files = LocalFiles {
+            let files = LocalShardFiles {
                 checkpoint_number,
                 epoch,
                 folder,
@@ -156,7 +156,7 @@ impl Shards {
             let waiting = self.waiting.clone();
             waiting.add_shared(&files);
             self.send(move |peers| {
-                waiting.write(Key::Shared(checkpoint_number), || {
+                waiting.write(QueuedCheckpointKey::Shared(checkpoint_number), || {
                     write(peers, files, &waiting).inspect_err(|error| {
                         eprintln!("cannot save the shared checkpoint {checkpoint_number}: {error}");
                     })
@@ -208,7 +208,7 @@ impl Shards {
 }
 
 /// The writer thread's connection to the other workers of the program.
-enum OtherWorkers {
+enum PeerWorkers {
     None,
     Connected {
         group: Group,
@@ -221,14 +221,14 @@ enum OtherWorkers {
 }
 
 /// Returns whether another worker is gone.
-fn write_all(mut peers: OtherWorkers, received: &Receiver<WriteTask>) -> bool {
+fn write_all(mut peers: PeerWorkers, received: &Receiver<WriteTask>) -> bool {
     for task in received {
         task(&mut peers);
     }
     match peers {
-        OtherWorkers::None => false,
-        OtherWorkers::Connected { group, .. } => group.has_closed_connection(),
-        OtherWorkers::Lost => true,
+        PeerWorkers::None => false,
+        PeerWorkers::Connected { group, .. } => group.has_closed_connection(),
+        PeerWorkers::Lost => true,
     }
 }
 
@@ -239,19 +239,23 @@ pub fn delete(path: &Path) {
 }
 
 /// The result of gathering all workers' files for a shared checkpoint: received archives, or the digests of uploads.
-enum Gathered {
+enum GatheredShards {
     /// On the first worker, the archives of the other workers. `None` if a process could not save its files.
     Archives(Option<Vec<PathBuf>>),
-    Uploaded(io::Result<upload::Uploaded>),
+    Uploaded(io::Result<upload::UploadedShards>),
 }
 
 /// # Errors
 /// The other workers cannot be reached.
-fn gather(peers: &mut OtherWorkers, files: &LocalFiles, waiting: &Waiting) -> io::Result<Gathered> {
+fn gather(
+    peers: &mut PeerWorkers,
+    files: &LocalShardFiles,
+    waiting: &CheckpointWriteQueue,
+) -> io::Result<GatheredShards> {
     match peers {
-        OtherWorkers::None => Ok(Gathered::Archives(files.is_complete.then(Vec::new))),
-        OtherWorkers::Lost => Err(io::Error::other("the other workers cannot be reached")),
-        OtherWorkers::Connected {
+        PeerWorkers::None => Ok(GatheredShards::Archives(files.is_complete.then(Vec::new))),
+        PeerWorkers::Lost => Err(io::Error::other("the other workers cannot be reached")),
+        PeerWorkers::Connected {
             group,
             socket,
             all_upload,
@@ -259,18 +263,18 @@ fn gather(peers: &mut OtherWorkers, files: &LocalFiles, waiting: &Waiting) -> io
             let tag = files.checkpoint_number * TAGS_PER_CHECKPOINT;
             let archive = (!*all_upload).then(|| pack(group, files)).transpose()?;
             let offer = match &archive {
-                None => Offer::Upload,
-                Some(_) if !files.is_complete => Offer::Incomplete,
-                Some(archive) => Offer::Archive(archive.metadata()?.len()),
+                None => TransferOffer::Upload,
+                Some(_) if !files.is_complete => TransferOffer::Incomplete,
+                Some(archive) => TransferOffer::Archive(archive.metadata()?.len()),
             };
             let offers = group
                 .all_gather(tag, &[offer.encode()])
                 .map_err(group_error)?;
             match (agree(&offers.concat()), archive) {
-                (Agreed::Nothing, _) => Ok(Gathered::Archives(None)),
-                (Agreed::Archives(sizes), Some(archive)) => {
+                (AgreedTransfer::Nothing, _) => Ok(GatheredShards::Archives(None)),
+                (AgreedTransfer::Archives(sizes), Some(archive)) => {
                     let archives = gather_archives(group, files, archive, &sizes, tag)?;
-                    Ok(Gathered::Archives(Some(archives)))
+                    Ok(GatheredShards::Archives(Some(archives)))
                 }
                 _ => {
                     *all_upload = true;
@@ -279,7 +283,7 @@ fn gather(peers: &mut OtherWorkers, files: &LocalFiles, waiting: &Waiting) -> io
                         .ok_or_else(|| io::Error::other("this worker cannot upload"))?;
                     leftovers::remove(group, tag, &files.folder, &waiting.spool)?;
                     let tag = tag + leftovers::TAGS;
-                    upload::upload(group, socket, files, waiting, tag).map(Gathered::Uploaded)
+                    upload::upload(group, socket, files, waiting, tag).map(GatheredShards::Uploaded)
                 }
             }
         }
@@ -287,10 +291,14 @@ fn gather(peers: &mut OtherWorkers, files: &LocalFiles, waiting: &Waiting) -> io
 }
 
 /// Contributes the files of this worker. On the first worker, writes the checkpoint.
-fn write(peers: &mut OtherWorkers, files: LocalFiles, waiting: &Waiting) -> io::Result<()> {
+fn write(
+    peers: &mut PeerWorkers,
+    files: LocalShardFiles,
+    waiting: &CheckpointWriteQueue,
+) -> io::Result<()> {
     let archives = match gather(peers, &files, waiting) {
-        Ok(Gathered::Archives(archives)) => archives,
-        Ok(Gathered::Uploaded(uploaded)) => {
+        Ok(GatheredShards::Archives(archives)) => archives,
+        Ok(GatheredShards::Uploaded(uploaded)) => {
             let uploaded = uploaded?;
             return files.pending.map_or(Ok(()), |pending| {
                 pending.report_uploaded(uploaded.saved, uploaded.beside)
@@ -298,7 +306,7 @@ fn write(peers: &mut OtherWorkers, files: LocalFiles, waiting: &Waiting) -> io::
         }
         Err(error) => {
             // Closes the connections, so that the other workers do not wait.
-            *peers = OtherWorkers::Lost;
+            *peers = PeerWorkers::Lost;
             if files.pending.is_none() {
                 let note = lost_checkpoint(files.epoch, &error);
                 waiting.outbox.send(&ExecutorMessage::PartLost(note));
@@ -334,7 +342,7 @@ fn group_error(error: GroupError) -> io::Error {
 }
 
 /// Packs the files of this worker into an archive. The archive is empty on the first worker, and if files are missing.
-fn pack(group: &Group, files: &LocalFiles) -> io::Result<File> {
+fn pack(group: &Group, files: &LocalShardFiles) -> io::Result<File> {
     let is_first = group.rank() == 0;
     let archive = files.folder.with_extension("tar");
     let mut file = File::options()
@@ -362,7 +370,7 @@ fn pack(group: &Group, files: &LocalFiles) -> io::Result<File> {
 /// - `sizes`: the size of each worker's archive.
 fn gather_archives(
     group: &mut Group,
-    files: &LocalFiles,
+    files: &LocalShardFiles,
     mut file: File,
     sizes: &[u64],
     tag: u64,

@@ -27,24 +27,24 @@ use bonfire_runtime::machine::process::tree::descendants;
 use bonfire_runtime::protocol::container;
 use bonfire_runtime::protocol::spool::{Version, note_checkpoint};
 
-use self::announced::Announced;
-use self::candidates::Rivals;
-use self::copies::Copies;
-use self::listing::Listing;
-use self::members::Others;
-use self::progress::Progress;
-use self::publish::{Snapshot, Spare};
-use self::timeline::Timeline;
-use self::writes::{Told, Writes};
+use self::announced::AnnouncedFileVersions;
+use self::candidates::CheckpointCandidates;
+use self::copies::CheckpointFileCopies;
+use self::listing::CheckpointListing;
+use self::members::OtherMembers;
+use self::progress::SaveTracker;
+use self::publish::{TemporaryCheckpointCopy, UnpairedCheckpoint};
+use self::timeline::TrainingTimeline;
+use self::writes::{AnnouncedSaveQueue, AnnouncedSaveStatus};
 use super::shards::delete;
-use crate::folder::{Folder, Origin};
-use crate::report::hook::{self, Hook, Record, now};
-use crate::team::Handle;
+use crate::folder::{AttemptFolder, CheckpointOrigin};
+use crate::report::hook::{self, HookRecord, PythonHook, now};
+use crate::team::TeamHandle;
 
 pub use self::listing::checkpoint_above;
 pub use self::members::serve;
-pub use self::pairing::Place;
-pub use self::timeline::Evaluation;
+pub use self::pairing::PairedPosition;
+pub use self::timeline::ReportedEvaluation;
 
 /// Minimum time between two scans of the files.
 const SCAN_INTERVAL: Duration = Duration::from_millis(25);
@@ -53,12 +53,12 @@ const PAUSE_FACTOR: u32 = 10;
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The copy of a complete checkpoint.
-pub struct Found {
+pub struct CompleteCheckpointCopy {
     /// The path of the copy, in a separate folder in `BONFIRE_SAVES`.
     pub copy: PathBuf,
     /// The files in that folder when the checkpoint was complete.
     pub versions: Vec<(String, Version)>,
-    pub position: Place,
+    pub position: PairedPosition,
     /// When the program began to write the checkpoint, counted from 1970.
     pub start: Duration,
     /// Whether the program has ended well and left this checkpoint behind.
@@ -67,7 +67,7 @@ pub struct Found {
 
 /// How a program has ended.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Exit {
+pub enum ProgramExitKind {
     /// The program has finished its work, or its SIGTERM handler has finished.
     Clean,
     /// The program has ended in another way after SIGTERM, but in time. A launcher or a shell may hide that the script has saved.
@@ -75,20 +75,20 @@ pub enum Exit {
     Failed,
 }
 
-/// A message from the [`Watcher`] or the hook to the watcher's thread.
-enum Event {
-    Evaluated(Evaluation),
+/// A message from the [`CheckpointWatcher`] or the hook to the watcher's thread.
+enum WatcherEvent {
+    Evaluated(ReportedEvaluation),
     Heading(Duration),
     Read(Duration),
-    HookRecord(Record),
+    HookRecord(HookRecord),
     Hurried,
     Signalled,
-    Ended(Exit),
+    Ended(ProgramExitKind),
 }
 
 /// What a program is doing with its checkpoint.
 #[derive(Clone, Copy, Default)]
-pub struct Activity {
+pub struct CheckpointActivity {
     /// Whether the program has begun a checkpoint that is not known to be complete.
     pub is_pending: bool,
     /// Whether the background saves have not passed the rung. The save of the rung may then still wait in a queue.
@@ -98,14 +98,14 @@ pub struct Activity {
 }
 
 /// The handle of the thread that watches the files. Sends the program's events to the thread, and receives complete checkpoints.
-pub struct Watcher {
-    pub hook: Option<Hook>,
-    events: Sender<Event>,
-    found: Receiver<Found>,
-    activity: Arc<Mutex<Activity>>,
+pub struct CheckpointWatcher {
+    pub hook: Option<PythonHook>,
+    events: Sender<WatcherEvent>,
+    found: Receiver<CompleteCheckpointCopy>,
+    activity: Arc<Mutex<CheckpointActivity>>,
 }
 
-impl Watcher {
+impl CheckpointWatcher {
     /// Must be called before the program starts.
     ///
     /// - `restored`: the checkpoint from which the program continues.
@@ -117,15 +117,15 @@ impl Watcher {
     pub fn start(
         trial: &Trial<'_>,
         program: &Program,
-        folder: &Folder,
-        restored: Option<Origin>,
+        folder: &AttemptFolder,
+        restored: Option<CheckpointOrigin>,
         is_detached: bool,
-        team: Option<Handle>,
+        team: Option<TeamHandle>,
         processes: u32,
-    ) -> io::Result<Watcher> {
-        let Listing {
+    ) -> io::Result<CheckpointWatcher> {
+        let CheckpointListing {
             files, checkpoints, ..
-        } = Listing::read(&folder.work, &program.checkpoint_files)?;
+        } = CheckpointListing::read(&folder.work, &program.checkpoint_files)?;
         let is_part = |other: &PathBuf| {
             let split = restored.as_ref().filter(|origin| origin.parent.is_some());
             split.is_some_and(|origin| ranks::compare(&origin.path, other, processes).is_some())
@@ -136,7 +136,7 @@ impl Watcher {
         let (sender, found) = channel();
         let goal = trial.spec.objective.goal;
         let earlier = restored.clone().unwrap_or_default();
-        let mut timeline = Timeline::default();
+        let mut timeline = TrainingTimeline::default();
         timeline.has_objective = !trial.spec.objective.metric.is_empty();
         timeline.started = now();
         timeline.loop_sites = earlier.loop_sites;
@@ -144,7 +144,7 @@ impl Watcher {
         let mut folders = earlier.folders;
         let hook_events = events.clone();
         // Fails only after the program's end.
-        let on_record = move |record| drop(hook_events.send(Event::HookRecord(record)));
+        let on_record = move |record| drop(hook_events.send(WatcherEvent::HookRecord(record)));
         let hook = start_hook(
             trial,
             program,
@@ -153,7 +153,7 @@ impl Watcher {
             on_record,
         );
         folders.insert(folder.work.canonicalize()?);
-        let watch = Watch {
+        let watch = WatcherThread {
             patterns: program.checkpoint_files.clone(),
             spool: trial.begin.spool.clone(),
             work: folder.work.clone(),
@@ -162,15 +162,15 @@ impl Watcher {
             goal,
             is_detached,
             folders,
-            listing: Listing::default(),
-            announced: Announced::new(files.clone()),
-            writes: Writes::new(program.checkpoint_files[0].clone(), processes),
+            listing: CheckpointListing::default(),
+            announced: AnnouncedFileVersions::new(files.clone()),
+            writes: AnnouncedSaveQueue::new(program.checkpoint_files[0].clone(), processes),
             is_polling: false,
-            others: Others::new(team, files.clone()),
-            progress: Progress::new(files, path, timeline)
+            others: OtherMembers::new(team, files.clone()),
+            progress: SaveTracker::new(files, path, timeline)
                 .with_processes(processes)
                 .with_delays(earlier.delays),
-            copies: Copies::new(
+            copies: CheckpointFileCopies::new(
                 folder.work.clone(),
                 trial.begin.spool.join("copies"),
                 processes,
@@ -179,7 +179,7 @@ impl Watcher {
             writers: BTreeSet::new(),
             count: 0,
             snapshots: VecDeque::new(),
-            candidates: Rivals::new(goal),
+            candidates: CheckpointCandidates::new(goal),
             has_assumed_earlier: earlier.has_assumed,
             has_continued: trial.begin.order.from.is_some(),
             last_seen: None,
@@ -192,7 +192,7 @@ impl Watcher {
         std::thread::Builder::new()
             .name("watch".to_owned())
             .spawn(move || watch.run(&received))?;
-        Ok(Watcher {
+        Ok(CheckpointWatcher {
             hook,
             events,
             found,
@@ -200,61 +200,61 @@ impl Watcher {
         })
     }
 
-    pub fn add_evaluation(&self, evaluation: Evaluation) {
-        self.send(Event::Evaluated(evaluation));
+    pub fn add_evaluation(&self, evaluation: ReportedEvaluation) {
+        self.send(WatcherEvent::Evaluated(evaluation));
     }
 
     /// The program has printed a new epoch or step. `time`: counted from 1970.
     pub fn add_heading(&self, time: Duration) {
-        self.send(Event::Heading(time));
+        self.send(WatcherEvent::Heading(time));
     }
 
     /// Notes that everything that the program had reported by `time` has been added.
     pub fn set_read(&self, time: Duration) {
-        self.send(Event::Read(time));
+        self.send(WatcherEvent::Read(time));
     }
 
     /// Notes that there is an order to end the program.
     pub fn hurry(&self) {
-        self.send(Event::Hurried);
+        self.send(WatcherEvent::Hurried);
     }
 
     /// Must be called before the program gets a signal.
     pub fn interrupt(&self) {
-        self.send(Event::Signalled);
+        self.send(WatcherEvent::Signalled);
     }
 
-    pub fn activity(&self) -> Activity {
+    pub fn activity(&self) -> CheckpointActivity {
         *self.activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn take(&self) -> Vec<Found> {
+    pub fn take(&self) -> Vec<CompleteCheckpointCopy> {
         self.found.try_iter().collect()
     }
 
     /// The remaining checkpoints of a program that has ended.
-    pub fn finish(&self, exit: Exit) -> Vec<Found> {
-        self.send(Event::Ended(exit));
+    pub fn finish(&self, exit: ProgramExitKind) -> Vec<CompleteCheckpointCopy> {
+        self.send(WatcherEvent::Ended(exit));
         self.found.iter().collect()
     }
 
-    fn send(&self, event: Event) {
-        self.hook.iter().for_each(Hook::catch_up);
+    fn send(&self, event: WatcherEvent) {
+        self.hook.iter().for_each(PythonHook::catch_up);
         // Fails only if the thread has panicked, which the log shows.
         let _ = self.events.send(event);
     }
 }
 
-/// `None` if the program runs without the hook. `earlier`: see [`Hook::start`].
+/// `None` if the program runs without the hook. `earlier`: see [`PythonHook::start`].
 fn start_hook(
     trial: &Trial<'_>,
     program: &Program,
     work: &Path,
     earlier: &[PathBuf],
-    on_record: impl Fn(Record) + Send + 'static,
-) -> Option<Hook> {
-    let started =
-        hook::is_wanted(program).then(|| Hook::start(trial, program, work, earlier, on_record))?;
+    on_record: impl Fn(HookRecord) + Send + 'static,
+) -> Option<PythonHook> {
+    let started = hook::is_wanted(program)
+        .then(|| PythonHook::start(trial, program, work, earlier, on_record))?;
     started
         .inspect_err(|error| eprintln!("Python's steps and saves cannot be followed: {error}"))
         .ok()
@@ -270,11 +270,11 @@ fn processes(spool: &Path, is_detached: bool) -> Vec<u32> {
 }
 
 /// The state of the thread that scans the files, copies each checkpoint and pairs the checkpoint with an evaluation.
-struct Watch {
+struct WatcherThread {
     patterns: Vec<String>,
     spool: PathBuf,
     work: PathBuf,
-    /// See [`Folder::private`].
+    /// See [`AttemptFolder::private`].
     private: PathBuf,
     saves: PathBuf,
     goal: Goal,
@@ -282,21 +282,21 @@ struct Watch {
     /// The working directories of this start of the program and of earlier starts.
     folders: BTreeSet<PathBuf>,
     /// The files at the last scan.
-    listing: Listing,
-    announced: Announced,
-    writes: Writes,
+    listing: CheckpointListing,
+    announced: AnnouncedFileVersions,
+    writes: AnnouncedSaveQueue,
     /// Set if the hook misses writes, and no steps show when a save is over.
     is_polling: bool,
-    others: Others,
-    progress: Progress,
-    copies: Copies,
+    others: OtherMembers,
+    progress: SaveTracker,
+    copies: CheckpointFileCopies,
     best: Option<(PathBuf, f64)>,
     /// The processes that were seen writing the pending checkpoint.
     writers: BTreeSet<u32>,
     /// Number of complete checkpoints.
     count: u64,
-    snapshots: VecDeque<Snapshot>,
-    candidates: Rivals<Spare>,
+    snapshots: VecDeque<UnpairedCheckpoint>,
+    candidates: CheckpointCandidates<TemporaryCheckpointCopy>,
     /// Whether an earlier start has assumed values. The warning about that may have been lost with the earlier worker.
     has_assumed_earlier: bool,
     has_continued: bool,
@@ -304,27 +304,27 @@ struct Watch {
     last_seen: Option<PathBuf>,
     /// The last error that was logged.
     problem: String,
-    found: Sender<Found>,
+    found: Sender<CompleteCheckpointCopy>,
     outbox: Outbox,
-    activity: Arc<Mutex<Activity>>,
+    activity: Arc<Mutex<CheckpointActivity>>,
 }
 
-impl Watch {
-    fn run(mut self, events: &Receiver<Event>) {
+impl WatcherThread {
+    fn run(mut self, events: &Receiver<WatcherEvent>) {
         let mut next_scan = Instant::now();
         loop {
             match events.recv_timeout(next_scan.saturating_duration_since(Instant::now())) {
-                Ok(Event::Evaluated(mut evaluation)) => {
+                Ok(WatcherEvent::Evaluated(mut evaluation)) => {
                     evaluation.may_be_late |= self.progress.timeline.may_lag(evaluation.time);
                     self.candidates.add_evaluation(evaluation);
                     self.progress.add_evaluation(evaluation);
                 }
-                Ok(Event::Heading(time)) => self.progress.timeline.add_heading(time),
-                Ok(Event::Read(time)) => self.progress.timeline.read_until = time,
-                Ok(Event::HookRecord(record)) => self.add_record(&record),
-                Ok(Event::Hurried) => self.progress.hurry(),
-                Ok(Event::Signalled) => self.progress.interrupt(),
-                Ok(Event::Ended(exit)) => return self.finish(exit),
+                Ok(WatcherEvent::Heading(time)) => self.progress.timeline.add_heading(time),
+                Ok(WatcherEvent::Read(time)) => self.progress.timeline.read_until = time,
+                Ok(WatcherEvent::HookRecord(record)) => self.add_record(&record),
+                Ok(WatcherEvent::Hurried) => self.progress.hurry(),
+                Ok(WatcherEvent::Signalled) => self.progress.interrupt(),
+                Ok(WatcherEvent::Ended(exit)) => return self.finish(exit),
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
                     self.add_remote_records();
@@ -345,7 +345,7 @@ impl Watch {
         records.iter().for_each(|record| self.add_record(record));
     }
 
-    fn announced_save(&self) -> Option<Told> {
+    fn announced_save(&self) -> Option<AnnouncedSaveStatus> {
         self.writes.oldest().filter(|_| !self.is_polling)
     }
 
@@ -362,7 +362,8 @@ impl Watch {
 
     fn try_scan(&mut self, is_running: bool) -> io::Result<Duration> {
         let since = Instant::now();
-        let mut listing = Listing::read_beside(&self.work, &self.patterns, &self.writers)?;
+        let mut listing =
+            CheckpointListing::read_beside(&self.work, &self.patterns, &self.writers)?;
         let pause = (since.elapsed() * PAUSE_FACTOR).clamp(SCAN_INTERVAL, SCAN_INTERVAL_MAX);
         if self.others.add_files(&mut listing)? {
             self.progress.discard_copy();

@@ -10,8 +10,11 @@ use bonfire_runtime::executor::trial::Position;
 use super::checkpoint::PendingCheckpoint;
 use super::saver::CheckpointSaver;
 use super::shards::delete;
-use super::watch::{Activity, Evaluation, Exit, Found, Place, Watcher};
-use crate::report::hook::{Hook, now};
+use super::watch::{
+    CheckpointActivity, CheckpointWatcher, CompleteCheckpointCopy, PairedPosition, ProgramExitKind,
+    ReportedEvaluation,
+};
+use crate::report::hook::{PythonHook, now};
 use crate::report::metrics::MetricsLine;
 use crate::report::reader::ReportReader;
 
@@ -21,8 +24,8 @@ const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, becaus
 metrics read only the final value, or call bonfire.save after the validation";
 
 /// The saver's state for `checkpoint.files`: the watcher, and the evaluations and steps that decide the step of each checkpoint.
-pub struct Watched {
-    watcher: Watcher,
+pub struct WatchedCheckpoints {
+    watcher: CheckpointWatcher,
     /// The position of the last evaluation.
     last_evaluated: Option<Position>,
     /// The positions of the evaluations before a rung, by step.
@@ -37,14 +40,14 @@ pub struct Watched {
     is_signalled: bool,
 }
 
-impl Watched {
-    pub fn hook(&self) -> Option<&Hook> {
+impl WatchedCheckpoints {
+    pub fn hook(&self) -> Option<&PythonHook> {
         self.watcher.hook.as_ref()
     }
 
     /// `saved_step`: the step of the checkpoint from which the program continues.
-    pub fn new(watcher: Watcher, saved_step: Option<u64>) -> Watched {
-        Watched {
+    pub fn new(watcher: CheckpointWatcher, saved_step: Option<u64>) -> WatchedCheckpoints {
+        WatchedCheckpoints {
             watcher,
             last_evaluated: None,
             positions: BTreeMap::new(),
@@ -59,7 +62,7 @@ impl Watched {
 
 /// When a line was reported, counted from 1970. Without the hook, the modification time of the metrics file is more accurate than the
 /// time of reading, and comes from the same clock as the times of the checkpoints.
-fn time_of(line: &MetricsLine, metrics: &Path, hook: Option<&Hook>) -> Duration {
+fn time_of(line: &MetricsLine, metrics: &Path, hook: Option<&PythonHook>) -> Duration {
     let from_hook = || hook?.time_of_offset(line.offset, line.logged.unwrap_or_else(now));
     if let Some(time) = line.time.or_else(from_hook).or(line.logged) {
         return time;
@@ -71,11 +74,11 @@ fn time_of(line: &MetricsLine, metrics: &Path, hook: Option<&Hook>) -> Duration 
 }
 
 impl CheckpointSaver<'_> {
-    pub fn hook(&self) -> Option<&Hook> {
+    pub fn hook(&self) -> Option<&PythonHook> {
         self.watched.as_ref()?.hook()
     }
 
-    /// See [`Watcher::set_read`].
+    /// See [`CheckpointWatcher::set_read`].
     pub fn set_read(&self, time: Duration) {
         if let Some(watched) = &self.watched {
             watched.watcher.set_read(time);
@@ -119,7 +122,7 @@ impl CheckpointSaver<'_> {
         if watched.positions.len() > POSITIONS_MAX {
             watched.positions.pop_first();
         }
-        let evaluation = Evaluation {
+        let evaluation = ReportedEvaluation {
             time: time_of(line, &self.metrics_path, watched.hook()),
             may_be_late: line.may_be_late,
             position,
@@ -143,9 +146,11 @@ impl CheckpointSaver<'_> {
         }
     }
 
-    pub fn checkpoint_activity(&self) -> Activity {
+    pub fn checkpoint_activity(&self) -> CheckpointActivity {
         let watched = self.watched.as_ref();
-        watched.map_or_else(Activity::default, |watched| watched.watcher.activity())
+        watched.map_or_else(CheckpointActivity::default, |watched| {
+            watched.watcher.activity()
+        })
     }
 
     /// Must be called when the program gets SIGTERM, from here or from outside.
@@ -158,7 +163,7 @@ impl CheckpointSaver<'_> {
     }
 
     /// Saves the checkpoints that are complete. `exit`: set if the program has ended.
-    pub fn save_watched(&mut self, exit: Option<Exit>, reports: &mut ReportReader<'_>) {
+    pub fn save_watched(&mut self, exit: Option<ProgramExitKind>, reports: &mut ReportReader<'_>) {
         let Some(watched) = &mut self.watched else {
             return;
         };
@@ -174,7 +179,7 @@ impl CheckpointSaver<'_> {
                 continue;
             };
             let value = value.filter(|_| !reports.is_cut_short(at.step));
-            if let (Place::At(evaluation), Some(_)) = (found.position, value) {
+            if let (PairedPosition::At(evaluation), Some(_)) = (found.position, value) {
                 self.lag
                     .note_delay(found.start.saturating_sub(evaluation.time));
                 if let Some(watched) = &mut self.watched {
@@ -197,7 +202,7 @@ impl CheckpointSaver<'_> {
     /// The position and the value of a checkpoint. `None` if the checkpoint is not kept.
     fn position_and_value(
         &mut self,
-        found: &Found,
+        found: &CompleteCheckpointCopy,
         reports: &mut ReportReader<'_>,
     ) -> Option<(Position, Option<f64>)> {
         let watched = self.watched.as_mut()?;
@@ -206,35 +211,37 @@ impl CheckpointSaver<'_> {
             position if self.trial.spec.objective.metric.is_empty() => {
                 let free = watched.saved_step.map_or(0, |used| used + 1);
                 let mut at = match position {
-                    Place::At(at) => at.position,
-                    Place::After(_) | Place::Start => reports.current_position(),
+                    PairedPosition::At(at) => at.position,
+                    PairedPosition::After(_) | PairedPosition::Start => reports.current_position(),
                 };
                 at.step = at.step.max(free);
                 watched.saved_step = Some(at.step);
                 return Some((at, None));
             }
             // A trial that continued from a later state would skip evaluations which the scheduler has not seen.
-            Place::At(at) if at.is_after_rung || (reports.is_at_rung() && at.value.is_none()) => {
+            PairedPosition::At(at)
+                if at.is_after_rung || (reports.is_at_rung() && at.value.is_none()) =>
+            {
                 return None;
             }
-            Place::At(at) if Some(at.position.step) > watched.saved_step => {
+            PairedPosition::At(at) if Some(at.position.step) > watched.saved_step => {
                 watched.saved_step = Some(at.position.step);
                 self.is_saved_at_rung |= at.is_at_rung;
                 return Some((at.position, at.value));
             }
             // The program repeats the step of its restored checkpoint. With the next step, this save would push each later save off its
             // value.
-            Place::At(at)
+            PairedPosition::At(at)
                 if Some(at.position.step) == watched.saved_step
                     && self.checkpoint_count == 0
                     && !found.is_last =>
             {
                 return None;
             }
-            Place::At(at) => Some(at.position.step),
-            Place::After(step) => step,
+            PairedPosition::At(at) => Some(at.position.step),
+            PairedPosition::After(step) => step,
             // An untrained checkpoint must not take the step of the first value from the checkpoint that follows.
-            Place::Start
+            PairedPosition::Start
                 if watched.saved_step.is_none()
                     && !reports.may_report_step_zero()
                     && watched.last_evaluated.is_none_or(|at| at.step > 0) =>
@@ -248,8 +255,8 @@ impl CheckpointSaver<'_> {
                 };
                 return Some((at, None));
             }
-            Place::Start if found.is_last => None,
-            Place::Start => return None,
+            PairedPosition::Start if found.is_last => None,
+            PairedPosition::Start => return None,
         };
         let evaluated_step = watched.last_evaluated.map(|at| at.step);
         // The program has been evaluated since. The checkpoint needs a free step before the next evaluation.

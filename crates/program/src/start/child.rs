@@ -18,36 +18,36 @@ use nix::sys::signal::Signal;
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
-use super::container::{Launcher, Running};
+use super::container::{ContainerLauncher, RunningContainer};
 use crate::report::exception::{as_shown, reason_line};
-use crate::report::log::Log;
+use crate::report::log::OutputLogger;
 
 /// Number of lines after an exception that the reason of a failure quotes. The exception's message may have several lines.
 const LATER_LINES: usize = 3;
 
 /// A handle to a started command, with which the executor signals the command, waits for the exit and reads the last output.
-pub struct Child {
+pub struct ChildProcess {
     pid: u32,
-    log: Option<Log>,
+    log: Option<OutputLogger>,
     has_ended: Arc<AtomicBool>,
     /// The result of [`kernel_oom_kills`] at the start of the command.
     earlier_oom_kills: Option<u64>,
     /// Set if the command is `docker run` or `podman run`. The methods then act on the program in the container.
-    container: Option<Running>,
+    container: Option<RunningContainer>,
 }
 
-impl Child {
+impl ChildProcess {
     /// Starts a command. `on_line` gets each line of the output.
     ///
     /// # Errors
     /// The command cannot be started.
     pub fn start(
         mut command: Command,
-        launcher: Option<Launcher>,
+        launcher: Option<ContainerLauncher>,
         trial: &Trial<'_>,
         secrets: Vec<String>,
         on_line: impl FnMut(&str) + Send + 'static,
-    ) -> io::Result<Child> {
+    ) -> io::Result<ChildProcess> {
         let spawn = move |output: PipeWriter| {
             command
                 // Otherwise a script that signals its own process group, for example with `kill 0`, would end this process.
@@ -57,23 +57,23 @@ impl Child {
                 .stderr(output);
             Ok(command.spawn()?.id())
         };
-        Child::start_with(spawn, launcher, trial, secrets, on_line)
+        ChildProcess::start_with(spawn, launcher, trial, secrets, on_line)
     }
 
-    /// Like [`Child::start`]. `spawn` starts a child of this process that writes to the pipe, and returns the child's id.
+    /// Like [`ChildProcess::start`]. `spawn` starts a child of this process that writes to the pipe, and returns the child's id.
     /// `spawn` must keep no copy of the pipe.
     pub fn start_with(
         spawn: impl FnOnce(PipeWriter) -> io::Result<u32>,
-        launcher: Option<Launcher>,
+        launcher: Option<ContainerLauncher>,
         trial: &Trial<'_>,
         secrets: Vec<String>,
         on_line: impl FnMut(&str) + Send + 'static,
-    ) -> io::Result<Child> {
+    ) -> io::Result<ChildProcess> {
         let (container, pipe) = launcher.unzip();
         let (reader, writer) = pipe.map_or_else(io::pipe, Ok)?;
         let earlier_oom_kills = kernel_oom_kills();
         // All output counts as progress.
-        let log = Log::start(reader, secrets, trial.outbox.progress_reporter(), on_line)?;
+        let log = OutputLogger::start(reader, secrets, trial.outbox.progress_reporter(), on_line)?;
         let pid = spawn(writer)?;
         let has_ended = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&has_ended);
@@ -81,13 +81,13 @@ impl Child {
         let id = Pid::from_raw(i32::try_from(pid).unwrap_or_default());
         let watcher = std::thread::Builder::new().name("child".into());
         watcher.spawn(move || {
-            // WNOWAIT leaves the exit status for `Child::status`.
+            // WNOWAIT leaves the exit status for `ChildProcess::status`.
             let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
             while waitid(Id::Pid(id), flags) == Err(nix::errno::Errno::EINTR) {}
             flag.store(true, Ordering::Release);
             inbox.wake();
         })?;
-        Ok(Child {
+        Ok(ChildProcess {
             pid,
             log: Some(log),
             has_ended,
@@ -109,12 +109,16 @@ impl Child {
 
     /// Whether somebody else has told the program's container to stop.
     pub fn is_stopped(&self) -> bool {
-        self.container.as_ref().is_some_and(Running::is_stopped)
+        self.container
+            .as_ref()
+            .is_some_and(RunningContainer::is_stopped)
     }
 
     /// Whether somebody else has sent SIGTERM to the container, and so perhaps to the program.
     pub fn is_signalled(&self) -> bool {
-        self.container.as_ref().is_some_and(Running::is_signalled)
+        self.container
+            .as_ref()
+            .is_some_and(RunningContainer::is_signalled)
     }
 
     /// The process id of the program, if the program is still running.
@@ -122,11 +126,11 @@ impl Child {
         let pid = self
             .container
             .as_ref()
-            .map_or(Some(self.pid), Running::program);
-        pid.filter(|pid| self.rest().contains(pid))
+            .map_or(Some(self.pid), RunningContainer::program);
+        pid.filter(|pid| self.remaining_processes().contains(pid))
     }
 
-    /// See [`Running::root`].
+    /// See [`RunningContainer::root`].
     pub fn container_root(&self) -> Option<(PathBuf, SystemTime)> {
         self.container.as_ref()?.root()
     }
@@ -149,7 +153,7 @@ impl Child {
 
     /// The exit status, and whether the kernel has killed a process for lack of memory while the command was running.
     pub fn status(&mut self) -> (io::Result<ExitStatus>, bool) {
-        let (status, kernel_oom) = match self.container.as_ref().map(Running::status) {
+        let (status, kernel_oom) = match self.container.as_ref().map(RunningContainer::status) {
             Some((status, kernel_oom)) => (Ok(status), kernel_oom),
             None => (wait_for(self.pid), None),
         };
@@ -158,7 +162,7 @@ impl Child {
     }
 
     /// The processes of the program that are still running.
-    pub fn rest(&self) -> Vec<u32> {
+    pub fn remaining_processes(&self) -> Vec<u32> {
         match &self.container {
             Some(container) => container.processes(),
             None => descendants(std::process::id()),
@@ -166,14 +170,14 @@ impl Child {
     }
 
     /// Kills the processes of the program that are still running.
-    pub fn kill_rest(&mut self) {
+    pub fn kill_remaining_processes(&mut self) {
         match &mut self.container {
             Some(container) => container.kill(),
             None => kill_descendants(),
         }
     }
 
-    /// Waits until the container is removed, which may take long. Must be called after [`Child::kill_rest`].
+    /// Waits until the container is removed, which may take long. Must be called after [`ChildProcess::kill_remaining_processes`].
     pub fn finish_container(&self) {
         if let Some(container) = &self.container {
             container.finish(|| self.has_ended.load(Ordering::Acquire));
@@ -190,7 +194,7 @@ impl Child {
 
     /// Waits for the end of the output, and returns the last lines.
     pub fn finish_log(&mut self) -> Vec<String> {
-        let lines = self.log.take().map_or_else(Vec::new, Log::finish);
+        let lines = self.log.take().map_or_else(Vec::new, OutputLogger::finish);
         lines.iter().filter_map(|line| as_shown(line)).collect()
     }
 }

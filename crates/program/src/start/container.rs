@@ -5,5 +5,5 @@ mod running;
 mod trial;
 
 pub use self::lost_files::warn_of_lost_files;
-pub use self::running::Running;
-pub use self::trial::Launcher;
+pub use self::running::RunningContainer;
+pub use self::trial::ContainerLauncher;

@@ -27,13 +27,13 @@ const FORMAT: u32 = 2;
 const ADD_PACKAGES: &str = include_str!("environment/add_packages.py");
 
 /// The cached result of a spec's `setup` command: a folder with the program's files and, if Python exists, a virtual environment.
-pub struct Environment {
+pub struct SetupEnvironment {
     folder: PathBuf,
     /// Each executor that uses the environment holds this shared lock, which prevents deletion.
     _usage_lock: File,
 }
 
-impl Environment {
+impl SetupEnvironment {
     /// Finds or creates the environment for a setup and an archive. Other slots that need the same environment wait until it is complete.
     ///
     /// - `parent`: the folder of all environments.
@@ -50,7 +50,7 @@ impl Environment {
         key_variables: &Variables,
         variables: &mut Variables,
         run: &mut dyn FnMut(Command) -> Result<(), String>,
-    ) -> Result<Environment, String> {
+    ) -> Result<SetupEnvironment, String> {
         let failed = |what: &str, e: &io::Error| format!("cannot {what}: {e}");
         let digest = archive.map_or_else(String::new, |archive| archive.blob.digest.hex());
         let inputs = format!("{FORMAT}\n{digest}\n{:?}\n{setup}", key_variables.0);
@@ -66,7 +66,7 @@ impl Environment {
         };
         let _lock = take(Lock::EXCLUSIVE, "lock")?;
         let _usage_lock = take(Lock::SHARED, "used")?;
-        let environment = Environment {
+        let environment = SetupEnvironment {
             folder,
             _usage_lock,
         };

@@ -13,19 +13,19 @@ use bonfire_launch::parameter_file::ParameterFile;
 use bonfire_runtime::protocol::spool::{note_sent, versions_below};
 use serde_json::json;
 
-use super::environment::Environment;
-use super::preloader::Preloader;
-use super::{Launch, RESUME, group, run_to_end, script_checks, set_path};
+use super::environment::SetupEnvironment;
+use super::preloader::PythonPreloader;
+use super::{ProgramLaunch, RESUME, group, run_to_end, script_checks, set_path};
 use crate::error::{io_failed, root_cause};
-use crate::folder::{self, Origin};
+use crate::folder::{self, CheckpointOrigin};
 use crate::here;
 use crate::save::watch::checkpoint_above;
-use crate::team::link::Link;
-use crate::team::machines::{Folders, Machine};
+use crate::team::link::MemberLink;
+use crate::team::machines::{ColocatedMembers, MemberFolders};
 
-impl Launch<'_> {
+impl ProgramLaunch<'_> {
     /// Runs `setup` if this worker has not done so yet.
-    pub(super) fn set_up(&mut self) -> Result<Option<Environment>, AttemptEnd> {
+    pub(super) fn set_up(&mut self) -> Result<Option<SetupEnvironment>, AttemptEnd> {
         let Some(setup) = &self.program.setup else {
             return Ok(None);
         };
@@ -34,7 +34,7 @@ impl Launch<'_> {
         let mut run = |command: Command| run_to_end(trial, command, &self.secrets, || {});
         let parent = self.local.worker_dir.join("environments");
         let key_variables = self.variables.affecting_setup(self.program);
-        let created = Environment::ensure(
+        let created = SetupEnvironment::ensure(
             &parent,
             setup,
             archive,
@@ -52,18 +52,18 @@ impl Launch<'_> {
     /// Provides the files, the data, the checkpoint and the parameters. `link` connects to the other members, which do the same meanwhile.
     pub(super) fn add_inputs(
         &mut self,
-        environment: Option<&Environment>,
-        preloader: Option<&Preloader>,
-        mut link: Option<&mut Link>,
-    ) -> Result<Option<Origin>, AttemptEnd> {
+        environment: Option<&SetupEnvironment>,
+        preloader: Option<&PythonPreloader>,
+        mut link: Option<&mut MemberLink>,
+    ) -> Result<Option<CheckpointOrigin>, AttemptEnd> {
         let trial = self.trial;
         if let Some(link) = link.as_deref_mut() {
-            let folders = Folders {
+            let folders = MemberFolders {
                 spool: trial.begin.spool.clone(),
                 trial: self.local.trial_dir.clone(),
             };
             self.machine =
-                Machine::find(link, folders).map_err(|e| self.end_after_link_error(e))?;
+                ColocatedMembers::find(link, folders).map_err(|e| self.end_after_link_error(e))?;
         }
         // A preloader needs the files in any case.
         if self.owns_folder() || preloader.is_some() {
@@ -133,10 +133,10 @@ impl Launch<'_> {
     /// With `workdir: here`, makes the user's folder the working directory.
     pub(super) fn enter_user_folder(
         &mut self,
-        restored: Option<&Origin>,
-    ) -> Result<here::Earlier, AttemptEnd> {
+        restored: Option<&CheckpointOrigin>,
+    ) -> Result<here::InitialFiles, AttemptEnd> {
         let Some(location) = &self.program.here else {
-            return Ok(here::Earlier::default());
+            return Ok(here::InitialFiles::default());
         };
         let unusable = |error: io::Error| {
             failed(
@@ -146,7 +146,7 @@ impl Launch<'_> {
         };
         fs::read_dir(&location.folder).map_err(unusable)?;
         self.folder.work = location.folder.clone().into();
-        if let Some(Origin { path, .. }) = restored {
+        if let Some(CheckpointOrigin { path, .. }) = restored {
             let own = self.folder.work.join(path);
             let _reading = self.trial.outbox.storing();
             // The user's file may be a later save, half of a save, or a save of a fork's parent.
@@ -176,7 +176,7 @@ impl Launch<'_> {
             }
         }
         if !self.trial.is_reporter() {
-            return Ok(here::Earlier::default());
+            return Ok(here::InitialFiles::default());
         }
         // The restored files are not outputs.
         note_sent(&self.trial.begin.spool).map_err(io_failed("list the files"))?;
@@ -186,7 +186,7 @@ impl Launch<'_> {
             .keep
             .as_deref()
             .filter(|_| self.trial.id().attempt.0 == 1);
-        Ok(here::Earlier {
+        Ok(here::InitialFiles {
             keep_matches: here::keep_matches(&self.folder.work, keep.unwrap_or_default())
                 .map_err(unusable)?,
             restored: versions_below(&self.folder.private).into_iter().collect(),
@@ -204,8 +204,8 @@ impl Launch<'_> {
 
     fn fill(
         &self,
-        environment: Option<&Environment>,
-        preloader: Option<&Preloader>,
+        environment: Option<&SetupEnvironment>,
+        preloader: Option<&PythonPreloader>,
     ) -> Result<(), AttemptEnd> {
         let fill_with = |fill: &dyn Fn(&Path) -> io::Result<()>| match preloader {
             Some(preloader) => preloader.copy_files(&self.folder.work, fill),
@@ -222,7 +222,10 @@ impl Launch<'_> {
         }
     }
 
-    fn restore(&mut self, link: &mut Option<&mut Link>) -> Result<Option<Origin>, AttemptEnd> {
+    fn restore(
+        &mut self,
+        link: &mut Option<&mut MemberLink>,
+    ) -> Result<Option<CheckpointOrigin>, AttemptEnd> {
         let Some(checkpoint) = &self.trial.begin.resume else {
             return Ok(None);
         };
@@ -241,7 +244,7 @@ impl Launch<'_> {
         self.wait_for_all(link)?;
         let (path, origin) = self.folder.place_checkpoint().map_err(not_restored)?;
         set_path(&mut self.variables, RESUME, &path);
-        if let Some(Origin { path, .. }) = &origin {
+        if let Some(CheckpointOrigin { path, .. }) = &origin {
             eprintln!("restored {} of step {step}", path.display());
         }
         Ok(origin)
@@ -300,7 +303,7 @@ impl Launch<'_> {
         Ok(())
     }
 
-    fn wait_for_all(&self, link: &mut Option<&mut Link>) -> Result<(), AttemptEnd> {
+    fn wait_for_all(&self, link: &mut Option<&mut MemberLink>) -> Result<(), AttemptEnd> {
         let all = link.as_mut().map(|link| link.exchange(&true)).transpose();
         all.map(drop).map_err(|e| self.end_after_link_error(e))
     }

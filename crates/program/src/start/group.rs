@@ -21,11 +21,11 @@ use bonfire_runtime::machine::address::interface_of;
 use bonfire_runtime::protocol::frames::MemberInfo;
 use serde_json::Value;
 
-use super::torchrun::{self, Nodes};
+use super::torchrun::{self, TorchrunNodes};
 use crate::error::io_failed;
 use crate::poll::READ_INTERVAL;
-use crate::team::Phase;
-use crate::team::link::Link;
+use crate::team::LinkCancellation;
+use crate::team::link::MemberLink;
 
 /// Longer than the leader takes to notice that a worker has died. The leader itself excuses a failure while another worker is silent.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
@@ -37,22 +37,22 @@ const TEAM_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
 const TEAM_MARK: &str = "+";
 
 /// Environment variables with which the processes of a trial find each other.
-type LaunchVariables = BTreeMap<&'static str, String>;
+type RendezvousVariables = BTreeMap<&'static str, String>;
 
 /// This member's connections to the other workers of an attempt.
-pub struct Others {
+pub struct PeerConnections {
     pub group: Group,
     /// Whether all workers can upload their own files of a shared checkpoint.
     pub all_upload: bool,
     /// A second set of connections, for the team. Set if the caller needs a team and no worker runs an earlier release.
-    pub team: Option<(Link, Phase)>,
+    pub team: Option<(MemberLink, LinkCancellation)>,
     /// The programs can connect to each other with the ports and keys of their workers, because the workers no longer listen.
     pub membership: Membership,
 }
 
 /// The result of [`connect`]: the connections to the other workers, the master's address, and this member's reserved port.
-struct Connected {
-    connections: Others,
+struct ConnectedGroup {
+    connections: PeerConnections,
     /// Becomes `MASTER_ADDR` and `MASTER_PORT`.
     master_address: (String, u16),
     port: ReservedPort,
@@ -67,10 +67,10 @@ struct ReservedPort {
 }
 
 /// Where the processes of a trial meet. A member holds this state from [`join`] until the program is about to start.
-pub struct Joined {
-    pub connections: Option<Others>,
-    variables: LaunchVariables,
-    nodes: Nodes,
+pub struct GroupRendezvous {
+    pub connections: Option<PeerConnections>,
+    variables: RendezvousVariables,
+    nodes: TorchrunNodes,
     port: ReservedPort,
 }
 
@@ -78,14 +78,14 @@ pub struct Joined {
 ///
 /// # Errors
 /// The end of the attempt, if the attempt must stop.
-pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
+pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<GroupRendezvous, AttemptEnd> {
     let label = &trial.begin.order.label;
     let has_gpu = trial.spec.resources.gpu > 0.0;
-    let mut variables = LaunchVariables::new();
+    let mut variables = RendezvousVariables::new();
     let member = trial.begin.member.as_ref();
     let Some(member) = member.filter(|member| member.members > 1) else {
         let (port, listener, claim) = reserve_port(None)?;
-        let nodes = Nodes::single(port);
+        let nodes = TorchrunNodes::single(port);
         if is_elastic(trial) {
             variables.extend(member_variables(
                 &only_member(),
@@ -95,7 +95,7 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
                 has_gpu,
             ));
         }
-        return Ok(Joined {
+        return Ok(GroupRendezvous {
             connections: None,
             variables,
             nodes,
@@ -108,13 +108,13 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
     let connected = connect(trial, member, needs_team)?;
     let (host, port) = connected.master_address;
     variables.extend(member_variables(member, host, port, label, has_gpu));
-    let nodes = Nodes {
+    let nodes = TorchrunNodes {
         count: member.members,
         rank: member.id,
         host: variables.get("MASTER_ADDR").cloned().unwrap_or_default(),
         port,
     };
-    Ok(Joined {
+    Ok(GroupRendezvous {
         connections: Some(connected.connections),
         variables,
         nodes,
@@ -122,7 +122,7 @@ pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
     })
 }
 
-impl Joined {
+impl GroupRendezvous {
     /// Frees the port for the program, and completes the variables. The caller must keep the claims as long as the program runs.
     ///
     /// - `threads`: for all processes of the command together.
@@ -133,7 +133,7 @@ impl Joined {
         command: &[String],
         threads: usize,
         error_file: &Path,
-    ) -> (Option<Others>, LaunchVariables, Vec<PortClaim>) {
+    ) -> (Option<PeerConnections>, RendezvousVariables, Vec<PortClaim>) {
         let mut variables = self.variables;
         let torchrun = Torchrun::find(command);
         if self.connections.is_some() || torchrun.is_some() {
@@ -206,7 +206,7 @@ fn connect(
     trial: &Trial<'_>,
     member: &MemberInfo,
     needs_team: bool,
-) -> Result<Connected, AttemptEnd> {
+) -> Result<ConnectedGroup, AttemptEnd> {
     // Keeps a port free until the program starts. Only the first member's port is used.
     let (port, reserved, claim) = reserve_port(member.ports.filter(|_| member.id == 0))?;
     let identity = Identity::new(member.encrypts).map_err(io_failed("make a key"))?;
@@ -248,13 +248,13 @@ fn connect(
             }
             // A member that still waits for group connections would mistake a team connection for a group connection.
             group.barrier(0)?;
-            let phase = Phase::default();
+            let phase = LinkCancellation::default();
             let cancel = phase.canceller(trial);
             let team_group =
                 Group::connect(rank, &members, &identity, &listener, TEAM_TIMEOUT, cancel)?;
             Ok((
                 group,
-                Some((Link::new(team_group.outlast_outages()?), phase)),
+                Some((MemberLink::new(team_group.outlast_outages()?), phase)),
             ))
         });
     let (group, team) = connected.map_err(|e| match trial.requested_end() {
@@ -263,8 +263,8 @@ fn connect(
     })?;
     is_connected.store(true, Ordering::Relaxed);
     let all_upload = peers.iter().all(|peer| peer.abilities.has(DIRECT_UPLOADS));
-    Ok(Connected {
-        connections: Others {
+    Ok(ConnectedGroup {
+        connections: PeerConnections {
             group,
             all_upload,
             team,

@@ -38,7 +38,7 @@ pub const IDLE_MAX: Duration = Duration::from_secs(60);
 /// A handle to the Python process that imports a function's modules once, and then forks for each trial.
 ///
 /// Dropping the handle ends the process and deletes the preloader's files. No trial may run at that time.
-pub struct Preloader {
+pub struct PythonPreloader {
     /// Describes all that imports may depend on.
     key: String,
     folder: PathBuf,
@@ -52,10 +52,10 @@ fn is_running(pid: u32) -> bool {
     waitid(Id::Pid(pid), flags) == Ok(WaitStatus::StillAlive)
 }
 
-impl Preloader {
+impl PythonPreloader {
     /// Ends the `current` preloader unless it suits the program. Provides a replacement if the program is a function.
     pub fn select(
-        current: &mut Option<Preloader>,
+        current: &mut Option<PythonPreloader>,
         trial: &Trial<'_>,
         program: &Program,
         local: &LocalProgram,
@@ -75,12 +75,12 @@ impl Preloader {
             "{:?}",
             (program, local.threads, &local.gpu_variables, member)
         );
-        let suits = |preloader: &Preloader| {
+        let suits = |preloader: &PythonPreloader| {
             let process = preloader.process.as_ref();
             preloader.key == key && process.is_some_and(|(pid, _)| is_running(*pid))
         };
         if !current.as_ref().is_some_and(suits) {
-            *current = Some(Preloader {
+            *current = Some(PythonPreloader {
                 key,
                 folder: preloader_folder(&trial.begin.spool, std::process::id()),
                 process: None,
@@ -176,7 +176,7 @@ fn read_answer(trial: &Trial<'_>, preloader: u32, socket: &UnixStream) -> io::Re
     }
 }
 
-impl Drop for Preloader {
+impl Drop for PythonPreloader {
     fn drop(&mut self) {
         tree::kill_all();
         // The next start of the worker deletes what is left.

@@ -9,19 +9,19 @@ use bonfire_launch::secrets::redact;
 use bonfire_launch::variables::Variables;
 use bonfire_runtime::executor::trial::Trial;
 
-use super::child::Child;
-use super::environment::Environment;
+use super::child::ChildProcess;
+use super::environment::SetupEnvironment;
 use super::{RESUME, group};
-use crate::affinity::Cores;
-use crate::attach::{AttachTarget, Clients};
-use crate::folder::Folder;
-use crate::here::{self, Earlier};
+use crate::affinity::ClaimedCores;
+use crate::attach::{AttachTarget, AttachedClients};
+use crate::folder::AttemptFolder;
+use crate::here::{self, InitialFiles};
 use crate::report::hook::now;
 use crate::report::metrics::MetricsLine;
 use crate::report::reader::ReportReader;
 use crate::save::saver::CheckpointSaver;
-use crate::save::watch::Exit;
-use crate::team::Team;
+use crate::save::watch::ProgramExitKind;
+use crate::team::TeamMembership;
 
 /// Holds all that the executor needs while a program runs. Each part owns its state, and no part knows this type.
 pub struct RunningProgram<'a> {
@@ -29,21 +29,21 @@ pub struct RunningProgram<'a> {
     pub program: &'a Program,
     /// Whether Docker or Podman has started the program, so that the program's processes are not descendants of the executor.
     pub is_detached: bool,
-    pub folder: Folder,
+    pub folder: AttemptFolder,
     pub(super) variables: Variables,
     /// Texts that must not be shown.
     pub(super) secrets: Vec<String>,
-    pub child: Child,
+    pub child: ChildProcess,
     pub reports: ReportReader<'a>,
     pub saver: CheckpointSaver<'a>,
     /// Set if the members share a working directory, or save what `checkpoint.files` names.
-    pub team: Option<Team>,
+    pub team: Option<TeamMembership>,
     /// Keeps the environment of the program from being deleted.
-    pub(super) _environment: Option<Environment>,
-    pub(super) cores: Cores,
-    pub clients: Clients,
+    pub(super) _environment: Option<SetupEnvironment>,
+    pub(super) cores: ClaimedCores,
+    pub clients: AttachedClients,
     /// With `workdir: here`: the files that existed before the start.
-    pub(super) initial_files: Earlier,
+    pub(super) initial_files: InitialFiles,
     pub(super) _ports: Vec<PortClaim>,
 }
 
@@ -82,7 +82,7 @@ impl RunningProgram<'_> {
     }
 
     /// See [`CheckpointSaver::save_watched`].
-    pub fn save_watched(&mut self, exit: Option<Exit>) {
+    pub fn save_watched(&mut self, exit: Option<ProgramExitKind>) {
         self.saver.save_watched(exit, &mut self.reports);
     }
 
@@ -99,14 +99,14 @@ impl RunningProgram<'_> {
             variables: &self.variables,
             work_folder: &self.folder.work,
             cores: &self.cores,
-            processes: &|| self.child.rest(),
+            processes: &|| self.child.remaining_processes(),
         });
     }
 
     /// Must be called when the program gets SIGTERM, from the executor or from outside.
     pub fn interrupt(&mut self) {
         self.saver.note_signal();
-        self.team.iter().for_each(Team::announce_signal);
+        self.team.iter().for_each(TeamMembership::announce_signal);
         // At a rung, the signal only comes after the evaluation.
         if self.trial.requested_end().is_some() {
             self.reports.interrupt_evaluation();
@@ -114,7 +114,7 @@ impl RunningProgram<'_> {
     }
 
     /// See [`here::collect_outputs`].
-    pub fn move_out(&self) {
+    pub fn collect_outputs(&self) {
         here::collect_outputs(
             self.trial,
             self.program.keep.as_deref(),

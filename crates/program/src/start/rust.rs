@@ -10,12 +10,12 @@ use bonfire_domain::search::Goal;
 use bonfire_domain::spec::Period;
 use serde_json::{Value, json};
 
-use super::{Launch, set_path};
+use super::{ProgramLaunch, set_path};
 
 /// burn's GPU backends take their settings from the first of these files in the working directory.
 const KERNEL_SETTINGS: [&str; 4] = ["cubecl.toml", "CubeCL.toml", "burn.toml", "Burn.toml"];
 
-impl Launch<'_> {
+impl ProgramLaunch<'_> {
     pub(super) fn write_membership(&mut self, membership: &Membership) -> io::Result<()> {
         let path = self.trial.begin.spool.join("group");
         let mut file = File::options()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// What torchrun must know about the workers of an attempt: the node count, this node's rank, and the master's address.
-pub struct Nodes {
+pub struct TorchrunNodes {
     pub count: u16,
     pub rank: u16,
     /// Where the first node listens.
@@ -11,9 +11,9 @@ pub struct Nodes {
     pub port: u16,
 }
 
-impl Nodes {
-    pub fn single(port: u16) -> Nodes {
-        Nodes {
+impl TorchrunNodes {
+    pub fn single(port: u16) -> TorchrunNodes {
+        TorchrunNodes {
             count: 1,
             rank: 0,
             host: "127.0.0.1".to_owned(),
@@ -24,7 +24,7 @@ impl Nodes {
 
 /// torchrun takes the default of each option from a variable `PET_OPTION`. All programs get these variables, since a script may start
 /// torchrun, too.
-pub fn defaults(nodes: &Nodes) -> [(&'static str, String); 4] {
+pub fn defaults(nodes: &TorchrunNodes) -> [(&'static str, String); 4] {
     let host = if nodes.host.contains(':') {
         format!("[{}]", nodes.host)
     } else {
@@ -44,7 +44,7 @@ pub fn defaults(nodes: &Nodes) -> [(&'static str, String); 4] {
 /// - `threads`: the total for all processes of a node.
 pub fn adapt(
     variables: &mut BTreeMap<&'static str, String>,
-    nodes: &Nodes,
+    nodes: &TorchrunNodes,
     processes: Option<u32>,
     threads: usize,
     has_gpu: bool,
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn processes_share_the_threads_of_their_node() {
-        let nodes = Nodes {
+        let nodes = TorchrunNodes {
             count: 3,
             rank: 1,
             host: "fd00::1".to_owned(),

@@ -12,14 +12,14 @@ const MESSAGE_BYTES_MAX: u32 = 64 << 20;
 const WORD_BYTES: usize = size_of::<f32>();
 
 /// This member's connection to the other members of an attempt. Sends messages as bytes over a collective [`Group`].
-pub struct Link {
+pub struct MemberLink {
     group: Group,
     tag: u64,
 }
 
-impl Link {
-    pub fn new(group: Group) -> Link {
-        Link { group, tag: 0 }
+impl MemberLink {
+    pub fn new(group: Group) -> MemberLink {
+        MemberLink { group, tag: 0 }
     }
 
     pub fn rank(&self) -> usize {

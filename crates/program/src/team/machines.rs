@@ -7,66 +7,66 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::link::Link;
+use super::link::MemberLink;
 
 /// A file in the folder of an attempt. A member that reads the expected text from this file has the same disk.
 const MARK_FILE: &str = "mark";
 
 /// The spool folder and the trial folder of a member.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Folders {
+pub struct MemberFolders {
     pub spool: PathBuf,
     pub trial: PathBuf,
 }
 
 /// The members of the attempt that share this machine and its disk.
-pub struct Machine {
+pub struct ColocatedMembers {
     /// The folders of the host: the first member on this machine, which unpacks the files for all. `None` if this member is the host.
-    pub host: Option<Folders>,
+    pub host: Option<MemberFolders>,
     pub members: usize,
 }
 
 /// What each member announces, so that the other members can tell whether they are on the same machine.
 #[derive(Serialize, Deserialize)]
-struct Greeting {
-    folders: Folders,
+struct MemberLocation {
+    folders: MemberFolders,
     /// The running kernel and the user. Other machines may see the same files on a shared disk, but late.
     system: (String, u32),
     mark: String,
 }
 
-impl Machine {
-    pub fn alone() -> Machine {
-        Machine {
+impl ColocatedMembers {
+    pub fn alone() -> ColocatedMembers {
+        ColocatedMembers {
             host: None,
             members: 1,
         }
     }
 
     /// All members must call this.
-    pub fn find(link: &mut Link, folders: Folders) -> io::Result<Machine> {
+    pub fn find(link: &mut MemberLink, folders: MemberFolders) -> io::Result<ColocatedMembers> {
         let own = greeting(folders)?;
         let all = link.exchange(&own)?;
-        let is_here = |other: &Greeting| {
+        let is_here = |other: &MemberLocation| {
             other.system == own.system && read(&other.folders.spool.join(MARK_FILE)) == other.mark
         };
         let rank = link.rank();
         let choices = link.exchange(&all.iter().position(is_here).unwrap_or(rank))?;
         let hosts = decide_hosts(&choices);
         let host = hosts[rank];
-        Ok(Machine {
+        Ok(ColocatedMembers {
             host: (host != rank).then(|| all[host].folders.clone()),
             members: hosts.iter().filter(|other| **other == host).count(),
         })
     }
 }
 
-fn greeting(folders: Folders) -> io::Result<Greeting> {
+fn greeting(folders: MemberFolders) -> io::Result<MemberLocation> {
     let path = folders.spool.join(MARK_FILE);
     let mark = bonfire_runtime::machine::random()?;
     fs::write(&path, mark.to_string())?;
     let boot = read(Path::new("/proc/sys/kernel/random/boot_id"));
-    Ok(Greeting {
+    Ok(MemberLocation {
         folders,
         system: (boot, fs::metadata(path)?.uid()),
         mark: mark.to_string(),

@@ -41,7 +41,7 @@ pub struct Behaviour {
     pub saves: bool,
 }
 
-pub struct Job {
+pub struct ClusterAllocation {
     pub state: JobState,
     started: u64,
     pub worker: Option<Worker>,
@@ -68,7 +68,7 @@ pub struct Totals {
 pub struct World {
     pub now: u64,
     pub behaviour: Behaviour,
-    pub jobs: BTreeMap<String, Job>,
+    pub jobs: BTreeMap<String, ClusterAllocation>,
     /// The stored jobs, each with whether its worker has joined.
     pub stored: BTreeMap<String, bool>,
     pub cluster: Cluster,
@@ -184,7 +184,8 @@ impl World {
 
     /// The jobs that wait or run.
     pub fn live_jobs(&self) -> usize {
-        let is_live = |job: &&Job| matches!(job.state, JobState::Queued(_) | JobState::Running);
+        let is_live =
+            |job: &&ClusterAllocation| matches!(job.state, JobState::Queued(_) | JobState::Running);
         self.jobs.values().filter(is_live).count()
     }
 
@@ -375,7 +376,7 @@ impl World {
                 self.stored.insert(job.clone(), false);
                 self.jobs.insert(
                     job.clone(),
-                    Job {
+                    ClusterAllocation {
                         state,
                         started: 0,
                         worker: None,

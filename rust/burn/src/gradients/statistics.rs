@@ -11,17 +11,17 @@ use burn::tensor::{DType, Tensor};
 use super::{read, tensor_like};
 
 /// The statistics of a model before a step, in the order of a visit.
-pub(super) struct Statistics(Vec<(ParamId, Vec<f32>)>);
+pub(super) struct RunningStatistics(Vec<(ParamId, Vec<f32>)>);
 
 /// burn holds the update of a pass back until the next pass, so a record would lack it. Making a module for validation applies the update.
 pub(super) fn apply_pending_update(model: &impl Module) {
     model.valid();
 }
 
-impl Statistics {
+impl RunningStatistics {
     /// To a visitor, statistics look like frozen weights. So this function reshapes both kinds in a clone, and sees which tensors have
     /// changed in the next clone. Frozen weights, which may be large, are not read.
-    pub fn of(model: &impl Module) -> Statistics {
+    pub fn of(model: &impl Module) -> RunningStatistics {
         /// Gives each untrained tensor another shape, and keeps the original.
         struct ShapeMarker {
             originals: TensorContainer<ParamId>,
@@ -44,7 +44,7 @@ impl Statistics {
         /// Restores and collects the tensors whose shape has changed.
         struct StatisticsRestorer {
             originals: TensorContainer<ParamId>,
-            statistics: Statistics,
+            statistics: RunningStatistics,
         }
         impl ModuleMapper for StatisticsRestorer {
             fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
@@ -63,7 +63,7 @@ impl Statistics {
         model.clone().map(&mut mark);
         let mut restore = StatisticsRestorer {
             originals: mark.originals,
-            statistics: Statistics(Vec::new()),
+            statistics: RunningStatistics(Vec::new()),
         };
         model.clone().map(&mut restore);
         restore.statistics

@@ -16,7 +16,7 @@ use burn::train::{Interrupter, Learner, LearnerModel, LearningCheckpointer};
 use burn_pack::{Reader, Writer};
 use serde::{Deserialize, Serialize};
 
-use super::metrics::History;
+use super::metrics::MetricHistory;
 
 const FORMAT: u32 = 1;
 const MODEL_FILE: &str = "model.bpk";
@@ -24,11 +24,11 @@ const OPTIMIZER_FILE: &str = "optimizer.bpk";
 const STATE_FILE: &str = "state.json";
 
 /// Any error from reading or writing a checkpoint.
-type Failure = Box<dyn std::error::Error>;
+type BoxedError = Box<dyn std::error::Error>;
 
 /// How far a training is, and the settings with which the training has run. Each checkpoint has a copy.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct State {
+pub struct TrainingState {
     /// All random numbers follow from this seed and from the position.
     pub seed: u64,
     pub virtual_shards: usize,
@@ -49,10 +49,10 @@ pub struct State {
 
 /// The content of a checkpoint's `state.json`.
 #[derive(Serialize, Deserialize)]
-struct Saved {
+struct StateFile {
     format: u32,
-    state: State,
-    metrics: History,
+    state: TrainingState,
+    metrics: MetricHistory,
     /// In the order of a visit.
     param_ids: Vec<u64>,
 }
@@ -60,25 +60,25 @@ struct Saved {
 pub fn write<M: LearnerModel>(
     folder: &Path,
     learner: &Learner<M>,
-    state: State,
-    metrics: History,
+    state: TrainingState,
+    metrics: MetricHistory,
     store: &EventStoreClient,
-) -> Result<(), Failure> {
+) -> Result<(), BoxedError> {
     // A Learner shows its optimiser only to this type. Dropping the checkpointer waits for its threads.
     let errors = Interrupter::new();
     LearningCheckpointer::new(
-        AsyncCheckpointer::new(Target(Some(folder.join(MODEL_FILE))))
+        AsyncCheckpointer::new(RecordWriter(Some(folder.join(MODEL_FILE))))
             .with_interrupter(errors.clone()),
-        AsyncCheckpointer::new(Target(Some(folder.join(OPTIMIZER_FILE))))
+        AsyncCheckpointer::new(RecordWriter(Some(folder.join(OPTIMIZER_FILE))))
             .with_interrupter(errors.clone()),
-        AsyncCheckpointer::new(Target(None)),
+        AsyncCheckpointer::new(RecordWriter(None)),
         Box::new(KeepLastNCheckpoints::new(1)),
     )
     .checkpoint(learner, 1, store);
     if let Some(error) = errors.error() {
         return Err(error.into());
     }
-    let saved = Saved {
+    let saved = StateFile {
         format: FORMAT,
         state,
         metrics,
@@ -93,8 +93,8 @@ pub fn write<M: LearnerModel>(
 pub fn read<M: LearnerModel>(
     folder: &Path,
     learner: &mut Learner<M>,
-) -> Result<(State, History), Failure> {
-    let saved: Saved = serde_json::from_slice(&fs::read(folder.join(STATE_FILE))?)?;
+) -> Result<(TrainingState, MetricHistory), BoxedError> {
+    let saved: StateFile = serde_json::from_slice(&fs::read(folder.join(STATE_FILE))?)?;
     if saved.format != FORMAT {
         return Err(format!(
             "it has format {}: upgrade the crate bonfire-burn",
@@ -131,7 +131,7 @@ fn param_ids<M: LearnerModel>(learner: &Learner<M>) -> Vec<u64> {
 
 /// A record with the `ParamId`s of this process. With the saved ids, a `ParamGroup` that the program has made from ids would match nothing,
 /// and its parameters would lose their own learning rate or optimiser.
-fn with_ids(file: &Path, ids: &HashMap<u64, u64>) -> Result<Bytes, Failure> {
+fn with_ids(file: &Path, ids: &HashMap<u64, u64>) -> Result<Bytes, BoxedError> {
     // In an optimiser's record, each name begins with an id.
     let rename = |name: &str| {
         let (first, rest) = name.split_at(name.find('.').unwrap_or(name.len()));
@@ -157,9 +157,9 @@ fn with_ids(file: &Path, ids: &HashMap<u64, u64>) -> Result<Bytes, Failure> {
 }
 
 /// Writes a record to this file, or nowhere.
-struct Target(Option<PathBuf>);
+struct RecordWriter(Option<PathBuf>);
 
-impl<R: Checkpoint> Checkpointer<R> for Target {
+impl<R: Checkpoint> Checkpointer<R> for RecordWriter {
     fn save(&self, _: usize, record: R) -> Result<(), CheckpointerError> {
         self.0.clone().map_or(Ok(()), |file| record.save(file))
     }

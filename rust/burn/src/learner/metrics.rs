@@ -11,16 +11,16 @@ use burn::train::metric::{MetricDefinition, MetricId, NumericEntry};
 const PROBE: &str = "bonfire probe";
 
 /// The values of the metrics by epoch, and by a name such as `valid.loss`. The values are texts, because JSON has no NaN.
-pub type History = BTreeMap<usize, BTreeMap<String, String>>;
+pub type MetricHistory = BTreeMap<usize, BTreeMap<String, String>>;
 
 /// A metric logger that keeps the values in memory. The training loop shares the logger with burn's thread for loggers.
 #[derive(Clone, Default)]
-pub struct Metrics(Arc<Mutex<Values>>);
+pub struct TrialMetricLogger(Arc<Mutex<LoggedMetrics>>);
 
 /// The metrics that the logger has received.
 #[derive(Default)]
-pub struct Values {
-    pub history: History,
+pub struct LoggedMetrics {
+    pub history: MetricHistory,
     /// The values of the last batch or, at the end of a split, of the whole split.
     pub latest: BTreeMap<String, f64>,
     /// Whether somebody has asked for a metric of the training rows.
@@ -28,8 +28,8 @@ pub struct Values {
     names: HashMap<MetricId, String>,
 }
 
-impl Metrics {
-    pub fn lock(&self) -> MutexGuard<'_, Values> {
+impl TrialMetricLogger {
+    pub fn lock(&self) -> MutexGuard<'_, LoggedMetrics> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -49,7 +49,7 @@ pub fn probe(store: &EventStoreClient) -> bool {
         .is_some()
 }
 
-impl MetricLogger for Metrics {
+impl MetricLogger for TrialMetricLogger {
     fn log_metric_definition(&mut self, definition: MetricDefinition) {
         self.lock()
             .names

@@ -9,9 +9,9 @@ use burn::train::renderer::{
 };
 
 /// Prints only the summary of an evaluation that follows the training.
-pub struct Quiet;
+pub struct QuietRenderer;
 
-impl MetricsRendererTraining for Quiet {
+impl MetricsRendererTraining for QuietRenderer {
     fn update_train(&mut self, _: MetricState) {}
     fn update_valid(&mut self, _: MetricState) {}
 
@@ -24,16 +24,16 @@ impl MetricsRendererTraining for Quiet {
     }
 }
 
-impl MetricsRenderer for Quiet {
+impl MetricsRenderer for QuietRenderer {
     fn manual_close(&mut self) {}
     fn register_metric(&mut self, _: MetricDefinition) {}
 }
 
-impl MetricsRendererEvaluation for Quiet {
+impl MetricsRendererEvaluation for QuietRenderer {
     fn update_test(&mut self, _: EvaluationName, _: MetricState) {}
 }
 
-impl TrainingProgressLogger for Quiet {
+impl TrainingProgressLogger for QuietRenderer {
     fn start(&mut self, _: usize, _: usize, _: Option<usize>, _: Option<&str>) {}
     fn update_epoch(&mut self, _: usize) {}
     fn start_split(&mut self, _: &str, _: usize) {}
@@ -43,7 +43,7 @@ impl TrainingProgressLogger for Quiet {
     fn log_event_training(&mut self, _: String) {}
 }
 
-impl EvaluationProgressLogger for Quiet {
+impl EvaluationProgressLogger for QuietRenderer {
     fn start_global_progress(&mut self, _: usize) {}
     fn start_test(&mut self, _: &str, _: usize) {}
     fn update_test_progress(&mut self, _: usize) {}

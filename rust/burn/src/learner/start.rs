@@ -9,17 +9,17 @@ use std::time::Instant;
 use bonfire_trial::{Error, Group, Result, Trial};
 use burn::train::{Learner, LearnerModel, TrainingComponents};
 
-use super::checkpoint::{self, State};
-use super::metrics::{self, Metrics};
-use super::training::Training;
+use super::checkpoint::{self, TrainingState};
+use super::metrics::{self, TrialMetricLogger};
+use super::training::TrainingLoop;
 use crate::loader::draw_random_bits;
 
-impl<'a, M: LearnerModel> Training<'a, M> {
+impl<'a, M: LearnerModel> TrainingLoop<'a, M> {
     pub fn start(
         trial: &'static Trial,
         components: &'a mut TrainingComponents<M>,
         learner: &'a mut Learner<M>,
-        metrics: &'a Metrics,
+        metrics: &'a TrialMetricLogger,
     ) -> Result<Self> {
         let device = learner
             .model()
@@ -50,14 +50,14 @@ impl<'a, M: LearnerModel> Training<'a, M> {
             components.num_epochs = epochs;
         }
         trial.confirm_learning_rate()?;
-        let mut training = Training {
+        let mut training = TrainingLoop {
             trial,
             components,
             learner,
             metrics,
             device,
             group: Group::join(trial)?,
-            state: State::default(),
+            state: TrainingState::default(),
             saved_step: None,
             reported_at: Instant::now(),
         };

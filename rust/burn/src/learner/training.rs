@@ -14,9 +14,9 @@ use burn::train::{
     TrainStep, TrainingComponents, TrainingItem, ValidLoader,
 };
 
-use super::checkpoint::{self, State};
-use super::metrics::{self, Metrics};
-use crate::loader::{self, Request};
+use super::checkpoint::{self, TrainingState};
+use super::metrics::{self, TrialMetricLogger};
+use crate::loader::{self, EpochRequest};
 
 /// Time between two reports within an epoch.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,27 +25,27 @@ const VALIDATION_GRACE: Duration = Duration::from_secs(10);
 
 /// Why the training loop has ended.
 #[derive(Clone, Copy)]
-pub enum End {
+pub enum TrainingEnd {
     Complete,
     /// The training has saved a checkpoint, and can continue.
     Stopped,
 }
 
 /// One worker's training loop, which trains, validates, reports metrics and saves checkpoints.
-pub struct Training<'a, M: LearnerModel> {
+pub struct TrainingLoop<'a, M: LearnerModel> {
     pub trial: &'static Trial,
     pub components: &'a mut TrainingComponents<M>,
     pub learner: &'a mut Learner<M>,
-    pub metrics: &'a Metrics,
+    pub metrics: &'a TrialMetricLogger,
     pub device: Device,
     pub group: Group,
-    pub state: State,
+    pub state: TrainingState,
     pub saved_step: Option<u64>,
     pub reported_at: Instant,
 }
 
-impl<M: LearnerModel> Training<'_, M> {
-    pub fn run(mut self, train: &TrainLoader<M>, valid: &ValidLoader<M>) -> Result<End> {
+impl<M: LearnerModel> TrainingLoop<'_, M> {
+    pub fn run(mut self, train: &TrainLoader<M>, valid: &ValidLoader<M>) -> Result<TrainingEnd> {
         let train = train.to_device(&self.device);
         let valid = valid.to_device(&self.device.clone().inner());
         let rows = train.num_items();
@@ -77,7 +77,7 @@ impl<M: LearnerModel> Training<'_, M> {
     }
 
     /// All workers must end after the same step. Only the first worker knows whether an epoch is validated.
-    fn agree_on_end(&mut self, has_converged: bool) -> Result<Option<End>> {
+    fn agree_on_end(&mut self, has_converged: bool) -> Result<Option<TrainingEnd>> {
         let interrupter = &self.components.interrupter;
         if let Some(error) = interrupter.error() {
             return Err(Error::new(error));
@@ -86,18 +86,18 @@ impl<M: LearnerModel> Training<'_, M> {
         let is_complete = has_converged || is_last || interrupter.should_stop();
         Ok(
             match self.group.any([is_complete, self.trial.should_stop()])? {
-                [true, _] => Some(End::Complete),
-                [_, true] => Some(End::Stopped),
+                [true, _] => Some(TrainingEnd::Complete),
+                [_, true] => Some(TrainingEnd::Stopped),
                 _ => None,
             },
         )
     }
 
     /// Returns `None` after the last batch.
-    fn train_epoch(&mut self, loader: &TrainLoader<M>) -> Result<Option<End>> {
+    fn train_epoch(&mut self, loader: &TrainLoader<M>) -> Result<Option<TrainingEnd>> {
         let epoch = self.state.epochs + 1;
         let rows = loader.num_items();
-        let request = Request {
+        let request = EpochRequest {
             epoch,
             rows_done: Some(self.state.rows_done),
             seed: self.state.seed,
@@ -219,7 +219,7 @@ impl<M: LearnerModel> Training<'_, M> {
         })?;
         let (mut inputs, _) = loader::request(
             &**loader,
-            Request {
+            EpochRequest {
                 epoch,
                 rows_done: None,
                 seed,
@@ -273,7 +273,7 @@ impl<M: LearnerModel> Training<'_, M> {
     }
 
     fn position(&self) -> Position {
-        let State {
+        let TrainingState {
             epochs,
             rows_done,
             step,

@@ -14,26 +14,26 @@ use burn::tensor::{Device, Distribution, Tensor};
 const PREFETCH_SHARDS: usize = 2;
 
 /// The model's input for one shard, or the dataset's error.
-type Loaded<O> = Result<O, DatasetError>;
+type LoadResult<O> = Result<O, DatasetError>;
 /// Reads rows from the dataset, and batches them on a device.
-type Load<O> = Arc<dyn Fn(Vec<usize>, &Device) -> Loaded<O> + Send + Sync>;
+type LoadFn<O> = Arc<dyn Fn(Vec<usize>, &Device) -> LoadResult<O> + Send + Sync>;
 /// The rows that a thread must load, and the channel for the result.
-type Job<O> = (Vec<usize>, Sender<Loaded<O>>);
+type LoadRequest<O> = (Vec<usize>, Sender<LoadResult<O>>);
 
 /// Loads shards, directly or on threads. Lasts from one epoch to the next.
-pub(super) struct Source<O> {
-    load: Load<O>,
+pub(super) struct ShardLoader<O> {
+    load: LoadFn<O>,
     device: Device,
     threads: usize,
     /// One queue for each thread. The threads are reused, because burn keeps a GPU stream for each thread that it has ever seen.
-    queues: OnceLock<Vec<Sender<Job<O>>>>,
+    queues: OnceLock<Vec<Sender<LoadRequest<O>>>>,
     /// Whether loading takes random numbers from burn's generator, which all threads share with the model.
     uses_generator: OnceLock<bool>,
 }
 
-impl<O: Send + 'static> Source<O> {
-    pub fn new(load: Load<O>, device: Device, threads: usize) -> Source<O> {
-        Source {
+impl<O: Send + 'static> ShardLoader<O> {
+    pub fn new(load: LoadFn<O>, device: Device, threads: usize) -> ShardLoader<O> {
+        ShardLoader {
             load,
             device,
             threads,
@@ -42,8 +42,8 @@ impl<O: Send + 'static> Source<O> {
         }
     }
 
-    fn start_thread(&self) -> Sender<Job<O>> {
-        let (queue, jobs) = mpsc::channel::<Job<O>>();
+    fn start_thread(&self) -> Sender<LoadRequest<O>> {
+        let (queue, jobs) = mpsc::channel::<LoadRequest<O>>();
         let load = Arc::clone(&self.load);
         let device = self.device.clone();
         thread::spawn(move || {
@@ -56,7 +56,7 @@ impl<O: Send + 'static> Source<O> {
     }
 
     /// Loads with a seed that only depends on the shard. The first call finds out whether seeding is necessary.
-    fn load_seeded(&self, shard: Shard) -> Loaded<O> {
+    fn load_seeded(&self, shard: Shard) -> LoadResult<O> {
         // The pass over the model uses the shard's seed unchanged, and must get different numbers.
         let seed = !shard.seed;
         self.device.seed(seed);
@@ -83,21 +83,21 @@ pub(crate) fn draw_random_bits(device: &Device) -> u64 {
 }
 
 /// One pass over a dataset, which yields the model's input for each shard.
-pub(super) struct Pass<'a, O> {
-    source: &'a Source<O>,
+pub(super) struct EpochIterator<'a, O> {
+    source: &'a ShardLoader<O>,
     /// Whether the caller seeds burn's generator before each use, so that this iterator may seed the generator, too.
     may_seed: bool,
     error: Option<Error>,
     /// Here and below, each shard comes with the end of its batch.
     waiting: Box<dyn Iterator<Item = (Shard, usize)>>,
-    loading: VecDeque<(Receiver<Loaded<O>>, usize)>,
+    loading: VecDeque<(Receiver<LoadResult<O>>, usize)>,
     jobs: usize,
     progress: Progress,
 }
 
-impl<'a, O: Send + 'static> Pass<'a, O> {
+impl<'a, O: Send + 'static> EpochIterator<'a, O> {
     pub fn new(
-        source: &'a Source<O>,
+        source: &'a ShardLoader<O>,
         batches: Result<Arc<[Batch]>, Error>,
         rows: usize,
         may_seed: bool,
@@ -110,7 +110,7 @@ impl<'a, O: Send + 'static> Pass<'a, O> {
             } = batches[step].clone();
             shards.into_iter().map(move |shard| (shard, positions.end))
         });
-        Pass {
+        EpochIterator {
             source,
             may_seed,
             error,
@@ -121,7 +121,7 @@ impl<'a, O: Send + 'static> Pass<'a, O> {
         }
     }
 
-    fn next_from_threads(&mut self) -> Option<(Loaded<O>, usize)> {
+    fn next_from_threads(&mut self) -> Option<(LoadResult<O>, usize)> {
         let source = self.source;
         let queues = source
             .queues
@@ -147,10 +147,10 @@ impl<'a, O: Send + 'static> Pass<'a, O> {
     }
 }
 
-impl<O: Send + 'static> Iterator for Pass<'_, O> {
-    type Item = Loaded<O>;
+impl<O: Send + 'static> Iterator for EpochIterator<'_, O> {
+    type Item = LoadResult<O>;
 
-    fn next(&mut self) -> Option<Loaded<O>> {
+    fn next(&mut self) -> Option<LoadResult<O>> {
         if let Some(error) = self.error.take() {
             return Some(Err(DatasetError::new(error)));
         }
@@ -171,7 +171,7 @@ impl<O: Send + 'static> Iterator for Pass<'_, O> {
     }
 }
 
-impl<O: Send + 'static> DataLoaderIterator<O> for Pass<'_, O> {
+impl<O: Send + 'static> DataLoaderIterator<O> for EpochIterator<'_, O> {
     fn progress(&self) -> Progress {
         self.progress.clone()
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use ureq::http::Response;
 use ureq::{Agent, Body};
 
-use super::Entry;
+use super::FileEntry;
 use crate::{Error, Result};
 
 /// Below the worker's limit for a request.
@@ -22,25 +22,25 @@ pub struct FileRequest {
 }
 
 /// An HTTP client that lists and reads the files of a streamed dataset through the worker.
-pub struct Stream {
+pub struct FileStreamClient {
     address: String,
     agent: Agent,
 }
 
-impl Stream {
-    pub fn new(address: String) -> Stream {
+impl FileStreamClient {
+    pub fn new(address: String) -> FileStreamClient {
         let config = Agent::config_builder()
             .proxy(None)
             .http_status_as_error(false)
             .max_idle_connections(CONNECTIONS_MAX)
             .max_idle_connections_per_host(CONNECTIONS_MAX);
-        Stream {
+        FileStreamClient {
             address,
             agent: config.build().into(),
         }
     }
 
-    pub fn list(&self, prefix: &str) -> Result<Vec<Entry>> {
+    pub fn list(&self, prefix: &str) -> Result<Vec<FileEntry>> {
         let request = || self.agent.get(format!("{}/index", self.address)).call();
         send_request(request, |index| {
             let count = read_number(index)?;
@@ -52,7 +52,7 @@ impl Stream {
             for (size, path) in sizes.into_iter().zip(index.split(0)) {
                 let path = String::from_utf8(path?).map_err(io::Error::other)?;
                 if path.starts_with(prefix) {
-                    entries.push(Entry {
+                    entries.push(FileEntry {
                         path,
                         bytes: start..start + size,
                     });

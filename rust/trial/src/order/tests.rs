@@ -4,7 +4,7 @@ use super::*;
 
 fn in_pieces(order: Order, piece_rows: usize, row_bytes: u64) -> Order {
     let rows = Order::new(order.rows, piece_rows).steps(0).collect();
-    let pieces = Some(Arc::new(Pieces { rows, row_bytes }));
+    let pieces = Some(Arc::new(DownloadPieces { rows, row_bytes }));
     Order { pieces, ..order }
 }
 

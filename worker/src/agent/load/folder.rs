@@ -12,13 +12,13 @@ use bonfire_domain::outputs::Writer;
 use bonfire_domain::spec::Program;
 
 use super::Loader;
-use crate::agent::outputs::{Folder, Outputs, TRIAL_PREFIX, TrialFolder};
+use crate::agent::outputs::{AttemptFolders, LockedTrialFolder, OutputStorage, TRIAL_PREFIX};
 
 /// A lock for each folder that an attempt has or waits for.
 pub(super) type FolderLocks = Arc<Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>>;
 
 impl Loader {
-    pub fn outputs(&self) -> Outputs {
+    pub fn outputs(&self) -> OutputStorage {
         self.host.outputs.clone()
     }
 
@@ -41,7 +41,7 @@ impl Loader {
         &self,
         order: &StartOrder,
         program: &Program,
-    ) -> io::Result<TrialFolder> {
+    ) -> io::Result<LockedTrialFolder> {
         // Members are counted on this worker, so that the first one has the same path whatever its rank is.
         // Unlike the id of the trial, its name stays when the fleet is restored.
         let trial = Digest::of(order.label.as_bytes()).short();
@@ -69,7 +69,7 @@ impl Loader {
             },
             program.secrets.clone(),
         );
-        let folder = Folder::new(&path, record);
-        TrialFolder { folder, lock }.prepare().await
+        let folder = AttemptFolders::new(&path, record);
+        LockedTrialFolder { folder, lock }.prepare().await
     }
 }

@@ -21,7 +21,7 @@ use crate::agent::link::addresses::CoordinatorAddresses;
 use crate::agent::link::event_queue::EventQueue;
 use crate::agent::link::{Link, SharedReports};
 use crate::agent::load::{Host, Loader};
-use crate::agent::outputs::Outputs;
+use crate::agent::outputs::OutputStorage;
 use crate::agent::proxy::Proxy;
 use crate::agent::slot::{SlotConfig, Spawner};
 use crate::agent::supervisor::SlotSupervisors;
@@ -83,7 +83,7 @@ impl Agent {
         let fetcher = BlobFetcher::new(cache, link.upstream.clone(), seed.rotate_left(31));
         let cleanup_task = tokio::spawn(fetcher.clone().delete_unused());
         let cores = config.executor.cores.unwrap_or_else(machine::cores);
-        let outputs = Outputs::new(config, &folder.spool, fetcher.clone());
+        let outputs = OutputStorage::new(config, &folder.spool, fetcher.clone());
         let host = Host {
             outputs: outputs.clone(),
             spool: folder.spool.clone(),

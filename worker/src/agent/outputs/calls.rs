@@ -1,18 +1,18 @@
 //! The two calls to the coordinator. Both are repeated while the coordinator cannot be reached.
 
-use bonfire_domain::outputs::{Delivery, Inquiry, Terms, Writer};
+use bonfire_domain::outputs::{Delivery, Inquiry, OutputPolicy, Writer};
 
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 
 /// Proves that the coordinator's log has a delivery.
-pub(super) struct Receipt(());
+pub(super) struct DeliveryReceipt(());
 
 /// `bytes`: see [`Inquiry::bytes`].
 pub(super) async fn request_policy(
     fetcher: &BlobFetcher,
     writer: &Writer,
     bytes: u64,
-) -> Result<Terms, FetchError> {
+) -> Result<OutputPolicy, FetchError> {
     let inquiry = &Inquiry {
         writer: writer.clone(),
         bytes,
@@ -27,9 +27,9 @@ pub(super) async fn request_policy(
 pub(super) async fn deliver(
     fetcher: &BlobFetcher,
     delivery: &Delivery,
-) -> Result<Receipt, FetchError> {
+) -> Result<DeliveryReceipt, FetchError> {
     fetcher
         .call(|coordinator| async move { coordinator.blobs.post("/v1/outputs", delivery).await })
         .await
-        .map(Receipt)
+        .map(DeliveryReceipt)
 }

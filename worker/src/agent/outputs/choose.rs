@@ -4,16 +4,16 @@ use std::cmp::Reverse;
 use std::path::Path;
 
 use bonfire_domain::cluster::check_artifact_name;
-use bonfire_domain::outputs::{AttemptFacts, FILES_MAX, NAMED_BYTES_MAX, Terms};
+use bonfire_domain::outputs::{AttemptFacts, FILES_MAX, NAMED_BYTES_MAX, OutputPolicy};
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
-use super::folder::Record;
-use super::list::{Output, Role};
+use super::folder::OutputRecord;
+use super::list::{OutputFile, OutputRole};
 use super::permission::Permission;
 
 const MB: u64 = 1_000_000;
 /// The number of files and of bytes that a beaten trial keeps.
-const USUAL_BUDGET: Budget = Budget {
+const USUAL_BUDGET: StorageBudget = StorageBudget {
     files: 100,
     bytes: 100 * MB,
 };
@@ -24,7 +24,7 @@ const NO_FREE_SPACE: &str = "the coordinator's disk has no room";
 
 /// What happens to one output file.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Fate {
+pub(super) enum OutputDecision {
     /// `is_large`: the fleet keeps the file only until the trial is beaten.
     Store {
         is_large: bool,
@@ -37,9 +37,9 @@ pub(super) enum Fate {
 }
 
 /// Everything that determines which outputs of an attempt are stored.
-pub(super) struct Rules<'a> {
-    pub record: &'a Record,
-    pub policy: &'a Terms,
+pub(super) struct SelectionRules<'a> {
+    pub record: &'a OutputRecord,
+    pub policy: &'a OutputPolicy,
     pub facts: &'a AttemptFacts,
     /// The start of the names of the artifacts.
     pub prefix: &'a str,
@@ -48,25 +48,28 @@ pub(super) struct Rules<'a> {
 }
 
 /// How many more files and bytes fit.
-struct Budget {
+struct StorageBudget {
     files: usize,
     bytes: u64,
 }
 
-impl Budget {
-    fn take(&mut self, file: &Output) -> bool {
+impl StorageBudget {
+    fn take(&mut self, file: &OutputFile) -> bool {
         let rest = self
             .files
             .checked_sub(1)
             .zip(self.bytes.checked_sub(file.bytes));
-        rest.map(|(files, bytes)| *self = Budget { files, bytes })
+        rest.map(|(files, bytes)| *self = StorageBudget { files, bytes })
             .is_some()
     }
 }
 
-impl Rules<'_> {
+impl SelectionRules<'_> {
     /// Returns the files in order of importance, and the errors in the `keep` patterns.
-    pub fn choose(&self, mut files: Vec<Output>) -> (Vec<(Output, Fate)>, Vec<String>) {
+    pub fn choose(
+        &self,
+        mut files: Vec<OutputFile>,
+    ) -> (Vec<(OutputFile, OutputDecision)>, Vec<String>) {
         let facts = self.facts;
         let mut problems = Vec::new();
         let keep = self
@@ -84,33 +87,33 @@ impl Rules<'_> {
                 Reverse(file.modified),
             )
         });
-        let empty = Permission::empty(files.iter().filter(|file| file.role == Role::Unsaved));
+        let empty = Permission::empty(files.iter().filter(|file| file.role == OutputRole::Unsaved));
 
-        let after_stored = |limit: Budget| Budget {
+        let after_stored = |limit: StorageBudget| StorageBudget {
             files: limit.files.saturating_sub(facts.stored_files),
             bytes: limit.bytes.saturating_sub(facts.stored_bytes),
         };
         let mut usual_budget = after_stored(USUAL_BUDGET);
-        let mut total_budget = after_stored(Budget {
+        let mut total_budget = after_stored(StorageBudget {
             files: FILES_MAX,
             bytes: NAMED_BYTES_MAX,
         });
         let mut allowed_bytes = self.policy.bytes_max.saturating_sub(facts.stored_bytes);
         let mut free_bytes = self.policy.room_bytes;
-        let mut decide = |file: &Output| {
+        let mut decide = |file: &OutputFile| {
             if let Some(decision) = self.decide_without_limits(file, keep.as_ref(), empty) {
                 return decision;
             }
             let is_wanted = keep.is_some() || self.is_rescued(file);
             let is_large = !is_wanted && facts.competes && !usual_budget.take(file);
             if let Some(permission) = Permission::beaten(facts).filter(|_| is_large) {
-                return Fate::Delete(permission);
+                return OutputDecision::Delete(permission);
             }
             let reason = match check_artifact_name(&format!("{}{}", self.prefix, file.name)) {
-                _ if file.role == Role::Unreadable => "the folder cannot be read",
+                _ if file.role == OutputRole::Unreadable => "the folder cannot be read",
                 _ if file.name.contains(char::REPLACEMENT_CHARACTER) => "its name is not UTF-8",
                 Err(problem) => {
-                    return Fate::Leave(format!(
+                    return OutputDecision::Leave(format!(
                         "its name is not valid for an artifact: {problem}"
                     ));
                 }
@@ -123,22 +126,22 @@ impl Rules<'_> {
                     allowed_bytes =
                         allowed_bytes.saturating_sub(if is_wanted { 0 } else { file.bytes });
                     free_bytes -= file.bytes;
-                    return Fate::Store { is_large };
+                    return OutputDecision::Store { is_large };
                 }
             };
-            Fate::Leave(reason.to_owned())
+            OutputDecision::Leave(reason.to_owned())
         };
-        let decisions: Vec<Fate> = files.iter().map(&mut decide).collect();
+        let decisions: Vec<OutputDecision> = files.iter().map(&mut decide).collect();
         (files.into_iter().zip(decisions).collect(), problems)
     }
 
     /// `None` for a file that is stored if the limits allow.
     fn decide_without_limits(
         &self,
-        file: &Output,
+        file: &OutputFile,
         keep: Option<&Gitignore>,
         empty: Option<Permission>,
-    ) -> Option<Fate> {
+    ) -> Option<OutputDecision> {
         let role = file.role;
         let facts = self.facts;
         let patterns = self.record.keep.as_deref().unwrap_or_default();
@@ -151,38 +154,42 @@ impl Rules<'_> {
         let keeps_nothing = keep.is_some() && patterns.is_empty();
         let permission = match role {
             // A pattern such as `**` is not meant to include credentials.
-            Role::Credentials
+            OutputRole::Credentials
                 if !patterns
                     .iter()
                     .any(|pattern| Path::new(&file.name).ends_with(pattern)) =>
             {
                 Permission::no_output(role)
             }
-            Role::Unsaved if empty.is_some() => empty,
+            OutputRole::Unsaved if empty.is_some() => empty,
             _ if is_named == Some(true) => None,
             // `keep: []` gives up what may be a checkpoint. After a crash or a loss, the file may be the newest whole checkpoint.
-            Role::Unsaved | Role::PossiblyBest if keeps_nothing && !self.record.is_cut_short => {
+            OutputRole::Unsaved | OutputRole::PossiblyBest
+                if keeps_nothing && !self.record.is_cut_short =>
+            {
                 Permission::by_keep(is_named)
             }
-            Role::Unreadable if keeps_nothing => Permission::by_keep(is_named),
-            Role::Shared if facts.is_running => return Some(Fate::Wait),
+            OutputRole::Unreadable if keeps_nothing => Permission::by_keep(is_named),
+            OutputRole::Shared if facts.is_running => return Some(OutputDecision::Wait),
             // `keep` does not apply to checkpoints, and so never gives up a checkpoint that the fleet lacks.
-            Role::Saved(_) | Role::Shared | Role::Unsaved => {
+            OutputRole::Saved(_) | OutputRole::Shared | OutputRole::Unsaved => {
                 checkpoint_permission.or(Permission::by_cancel(self.record.is_discarded, facts))
             }
-            Role::PossiblyBest | Role::Unreadable => None,
-            Role::Cache | Role::Credentials | Role::Other => {
+            OutputRole::PossiblyBest | OutputRole::Unreadable => None,
+            OutputRole::Cache | OutputRole::Credentials | OutputRole::Other => {
                 Permission::by_keep(is_named).or(Permission::no_output(role))
             }
         };
-        permission.map(Fate::Delete)
+        permission.map(OutputDecision::Delete)
     }
 
     /// Whether a file may be the best weights or, after an error, all that is left of the training. Such a file counts as named by `keep`.
-    fn is_rescued(&self, file: &Output) -> bool {
-        let belongs_to_checkpoint =
-            matches!(file.role, Role::Saved(_) | Role::Shared | Role::Unsaved);
-        file.role == Role::PossiblyBest || (self.record.has_failed && belongs_to_checkpoint)
+    fn is_rescued(&self, file: &OutputFile) -> bool {
+        let belongs_to_checkpoint = matches!(
+            file.role,
+            OutputRole::Saved(_) | OutputRole::Shared | OutputRole::Unsaved
+        );
+        file.role == OutputRole::PossiblyBest || (self.record.has_failed && belongs_to_checkpoint)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The folders of a program's attempt, and the one function that deletes them.
 //!
-//! While the attempt runs, `spool/trial-NAME` holds the working directory, and `spool/trial-NAME.json` holds the [`Record`].
+//! While the attempt runs, `spool/trial-NAME` holds the working directory, and `spool/trial-NAME.json` holds the [`OutputRecord`].
 //! Files that may not be deleted afterwards are *set aside*: moved to a separate folder in `outputs`, so that the trial's next attempt can
 //! use the old path.
 
@@ -19,7 +19,7 @@ use bonfire_store::Lock;
 use serde::{Deserialize, Serialize};
 
 use super::list::entries;
-use super::permission::Permits;
+use super::permission::DeletionPermits;
 
 /// The parent of the folders that are set aside. Lies in the worker's data folder, beside `spool`.
 pub(super) const SET_ASIDE_FOLDER: &str = "outputs";
@@ -29,7 +29,7 @@ const RECORD_FILE: &str = "record.json";
 /// What a later process must know to store an attempt's outputs. Later versions read the record, so a new field needs a default.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Record {
+pub struct OutputRecord {
     /// `None` for a folder that was found without a record.
     pub writer: Option<Writer>,
     /// The name of the attempt's folder in `spool`.
@@ -55,8 +55,8 @@ pub struct Record {
 
 /// The paths that hold one attempt's outputs, in `spool` or set aside, together with the attempt's record.
 #[derive(Clone, Debug)]
-pub struct Folder {
-    pub record: Record,
+pub struct AttemptFolders {
+    pub record: OutputRecord,
     /// The parent of the working directory.
     pub trial: PathBuf,
     /// The attempt's folder.
@@ -66,9 +66,9 @@ pub struct Folder {
     pub(super) aside: PathBuf,
 }
 
-impl Folder {
+impl AttemptFolders {
     /// `trial`: a path in the worker's `spool`.
-    pub fn new(trial: &Path, record: Record) -> Folder {
+    pub fn new(trial: &Path, record: OutputRecord) -> AttemptFolders {
         let name = match &record.writer {
             Some(Writer { id, trial, .. }) => {
                 let trial = trial.as_deref().unwrap_or("trial").replace('/', "-");
@@ -82,7 +82,7 @@ impl Folder {
             }
             None => format!("unknown-{}", record.spool),
         };
-        Folder {
+        AttemptFolders {
             spool: trial.with_file_name(&record.spool),
             record_file: trial.with_extension("json"),
             aside: trial
@@ -96,16 +96,16 @@ impl Folder {
     }
 
     /// A folder in `spool` that has a record.
-    pub(super) fn read(trial: &Path) -> Option<Folder> {
+    pub(super) fn read(trial: &Path) -> Option<AttemptFolders> {
         let record =
             read_record(&trial.with_extension("json")).filter(|record| !record.spool.is_empty());
-        Some(Folder::new(trial, record?))
+        Some(AttemptFolders::new(trial, record?))
     }
 
     /// The folders that are set aside in a data folder.
-    pub(super) fn all_aside(data_folder: &Path) -> Vec<Folder> {
+    pub(super) fn all_aside(data_folder: &Path) -> Vec<AttemptFolders> {
         let read = |aside: PathBuf| {
-            Some(Folder::at_aside_path(
+            Some(AttemptFolders::at_aside_path(
                 read_record(&aside.join(RECORD_FILE))?,
                 aside,
             ))
@@ -115,8 +115,8 @@ impl Folder {
             .collect()
     }
 
-    fn at_aside_path(record: Record, aside: PathBuf) -> Folder {
-        Folder {
+    fn at_aside_path(record: OutputRecord, aside: PathBuf) -> AttemptFolders {
+        AttemptFolders {
             record,
             trial: aside.join("trial"),
             spool: aside.join("attempt"),
@@ -135,7 +135,7 @@ impl Folder {
 
     /// The path that a file has after the folder is set aside.
     pub(super) fn path_aside(&self, path: &Path) -> PathBuf {
-        let moved = Folder::at_aside_path(Record::default(), self.aside.clone());
+        let moved = AttemptFolders::at_aside_path(OutputRecord::default(), self.aside.clone());
         let rebase = |from: &Path, to: &Path| Some(to.join(path.strip_prefix(from).ok()?));
         rebase(&self.trial, &moved.trial)
             .or_else(|| rebase(&self.spool, &moved.spool))
@@ -170,7 +170,7 @@ impl Folder {
             .recursive(true)
             .mode(0o700)
             .create(&aside)?;
-        let moved = Folder::at_aside_path(Record::default(), aside);
+        let moved = AttemptFolders::at_aside_path(OutputRecord::default(), aside);
         move_if_present(&self.spool, &moved.spool)?;
         move_if_present(&self.trial, &moved.trial)?;
         fs::rename(&self.record_file, moved.record_file)
@@ -180,7 +180,7 @@ impl Folder {
     /// The files are listed anew, so a file that was written after the permits were given stays.
     ///
     /// Returns folders that are out of the way, and that [`empty_trash`] must still remove.
-    pub(super) fn delete(&self, permits: &Permits) -> io::Result<Vec<PathBuf>> {
+    pub(super) fn delete(&self, permits: &DeletionPermits) -> io::Result<Vec<PathBuf>> {
         let staying: BTreeSet<PathBuf> = self
             .list()
             .into_iter()
@@ -188,7 +188,7 @@ impl Folder {
             .map(|file| file.path)
             .collect();
         // Without a record, nothing says which files are outputs.
-        if self.record.writer.is_none() && !matches!(permits, Permits::Everything(_)) {
+        if self.record.writer.is_none() && !matches!(permits, DeletionPermits::Everything(_)) {
             return self.set_aside().map(|()| Vec::new());
         }
         if !staying.is_empty() {
@@ -242,7 +242,7 @@ fn remove_except(path: &Path, staying: &BTreeSet<PathBuf>) {
     }
 }
 
-fn read_record(path: &Path) -> Option<Record> {
+fn read_record(path: &Path) -> Option<OutputRecord> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 

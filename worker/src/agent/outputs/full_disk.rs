@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::folder::Folder;
+use super::folder::AttemptFolders;
 use super::list::walk;
 use super::recover::running_folders;
 
@@ -14,18 +14,18 @@ const REMEMBER_FOR: Duration = Duration::from_secs(60);
 
 /// Whose files have filled the disk on which a program has failed.
 #[derive(Clone, Copy)]
-pub enum Filler {
+pub enum FullDiskCause {
     OwnFiles,
     OtherFiles,
 }
 
 /// When a program has last filled the disk, and with how many bytes.
 #[derive(Clone, Default)]
-pub(super) struct LastFiller(Arc<Mutex<Option<(Instant, u64)>>>);
+pub(super) struct LastFullDisk(Arc<Mutex<Option<(Instant, u64)>>>);
 
-impl LastFiller {
+impl LastFullDisk {
     /// `error`: how the program has failed. Returns `None` if the disk was not full. Blocks on the disk.
-    pub fn find_cause(&self, folder: &Folder, error: &str) -> Option<Filler> {
+    pub fn find_cause(&self, folder: &AttemptFolders, error: &str) -> Option<FullDiskCause> {
         let (Some(spool), Some((free, total))) = (
             folder.trial.parent(),
             bonfire_store::disk_bytes(&folder.trial),
@@ -54,14 +54,14 @@ impl LastFiller {
             *last = Some((Instant::now(), own_bytes));
         }
         Some(if own_bytes < other_bytes_max {
-            Filler::OtherFiles
+            FullDiskCause::OtherFiles
         } else {
-            Filler::OwnFiles
+            FullDiskCause::OwnFiles
         })
     }
 }
 
-fn bytes_of(folder: &Folder) -> u64 {
+fn bytes_of(folder: &AttemptFolders) -> u64 {
     [&folder.trial, &folder.spool]
         .iter()
         .flat_map(|root| walk(root, "", &|_| false))

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bonfire_domain::outputs::{KEEP_SECONDS, Standing, Terms};
+use bonfire_domain::outputs::{KEEP_SECONDS, OutputPolicy, WriterStatus};
 use bonfire_runtime::machine::clock;
 
 use super::calls::request_policy;
-use super::folder::{Folder, empty_trash};
-use super::permission::{Permission, Permits};
-use super::{Outputs, blocking};
+use super::folder::{AttemptFolders, empty_trash};
+use super::permission::{DeletionPermits, Permission};
+use super::{OutputStorage, blocking};
 
 /// The pause between two polls. Each folder lengthens the pause, since each folder costs the coordinator a call.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -20,16 +20,16 @@ const POLL_INTERVAL_PER_FOLDER: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The last try for each folder. Reading a folder may take long, so a folder is only read again if the result may differ.
-pub(super) type Tries = BTreeMap<PathBuf, Try>;
+pub(super) type StoreTriesByFolder = BTreeMap<PathBuf, LastStoreTry>;
 
 /// The policy under which the worker last tried to store a folder, and when that try failed, if it did.
-pub(super) struct Try {
-    policy: Option<Terms>,
+pub(super) struct LastStoreTry {
+    policy: Option<OutputPolicy>,
     failed_at: Option<Instant>,
 }
 
-impl Try {
-    fn is_outdated(&self, policy: Option<&Terms>) -> bool {
+impl LastStoreTry {
+    fn is_outdated(&self, policy: Option<&OutputPolicy>) -> bool {
         let has_changed = match (&self.policy, policy) {
             // The free space changes all the time, so only a clear gain counts.
             (Some(old), Some(new)) => {
@@ -43,7 +43,7 @@ impl Try {
     }
 }
 
-impl Outputs {
+impl OutputStorage {
     /// Polls the folders that are set aside. Never returns.
     pub async fn keep(self) {
         loop {
@@ -79,7 +79,7 @@ impl Outputs {
         let mut last_tries = self.last_tries.lock().await;
         let data_folder = self.data_folder.clone();
         let mut earlier = std::mem::take(&mut *last_tries);
-        for folder in blocking(move || Folder::all_aside(&data_folder)).await {
+        for folder in blocking(move || AttemptFolders::all_aside(&data_folder)).await {
             let path = folder.aside.clone();
             let tried = self.poll_folder(folder, earlier.remove(&path)).await;
             last_tries.insert(path, tried);
@@ -87,7 +87,11 @@ impl Outputs {
         last_tries.len() as u32
     }
 
-    async fn poll_folder(&self, mut folder: Folder, last: Option<Try>) -> Try {
+    async fn poll_folder(
+        &self,
+        mut folder: AttemptFolders,
+        last: Option<LastStoreTry>,
+    ) -> LastStoreTry {
         let policy = match &folder.record.writer {
             Some(writer) => request_policy(&self.fetcher, writer, 0).await.ok(),
             None => None,
@@ -111,10 +115,10 @@ impl Outputs {
         let is_foreign = folder.record.writer.is_none()
             || policy
                 .as_ref()
-                .is_some_and(|policy| !matches!(policy.standing, Standing::Known(_)));
-        if is_foreign && !matches!(permits, Permits::Everything(_)) {
+                .is_some_and(|policy| !matches!(policy.standing, WriterStatus::Known(_)));
+        if is_foreign && !matches!(permits, DeletionPermits::Everything(_)) {
             folder.record.since.get_or_insert(clock::wall());
-            permits = expired.map_or(permits, Permits::Everything);
+            permits = expired.map_or(permits, DeletionPermits::Everything);
         }
         let path = folder.aside.clone();
         blocking(move || empty_trash(super::delete(&folder, &permits))).await;
@@ -123,7 +127,7 @@ impl Outputs {
             let days = keep_seconds / 86_400;
             tracing::warn!(path = %path.display(), "a trial that this fleet does not know has left files; they are deleted after {days} days");
         }
-        Try {
+        LastStoreTry {
             policy,
             failed_at: report.has_failed.then(Instant::now),
         }

@@ -11,7 +11,7 @@ use bonfire_runtime::protocol::spool::{
     guest_lock, saved_versions, sent_files, stamp_of, work_folder,
 };
 
-use super::folder::Folder;
+use super::folder::AttemptFolders;
 
 /// The folder for checkpoints that did not reach the fleet: in the attempt's folder, and among the artifacts.
 pub(super) const UNSTORED: &str = "unstored-checkpoints";
@@ -27,19 +27,19 @@ const BARRIER_FOLDER: &str = "meetings";
 
 /// A file that a program has written.
 #[derive(Clone, Debug)]
-pub(super) struct Output {
+pub(super) struct OutputFile {
     /// The file's path in the working directory, or a name for a file from another location.
     pub name: String,
     pub path: PathBuf,
     pub bytes: u64,
     /// The modification time, in nanoseconds.
     pub modified: i128,
-    pub role: Role,
+    pub role: OutputRole,
 }
 
 /// What kind of file an output is, above all in relation to the program's checkpoints.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Role {
+pub(super) enum OutputRole {
     /// The last checkpoint that was made of this version of the file has this step.
     Saved(u64),
     /// The file went into a checkpoint that another member reports.
@@ -55,7 +55,7 @@ pub(super) enum Role {
     Other,
 }
 
-impl Output {
+impl OutputFile {
     fn version(&self) -> Version {
         (
             self.name.rsplit('/').next().unwrap_or_default().to_owned(),
@@ -69,8 +69,8 @@ impl Output {
     }
 }
 
-impl Folder {
-    pub(super) fn list(&self) -> Vec<Output> {
+impl AttemptFolders {
+    pub(super) fn list(&self) -> Vec<OutputFile> {
         let mut files = self.files_in_trial_folder();
         // The hidden files in a new home folder are the caches and settings of libraries.
         let home = self.spool.join(HOME);
@@ -81,7 +81,7 @@ impl Folder {
         let inodes: BTreeSet<u64> = files
             .iter()
             .filter(|_| !links.is_empty())
-            .filter_map(Output::inode)
+            .filter_map(OutputFile::inode)
             .collect();
         files.extend(
             links
@@ -90,10 +90,13 @@ impl Folder {
         );
         if self.record.is_cut_short {
             // Copies keep the time of their originals, but an archive keeps only whole seconds. Equal files are stored once in any case.
-            let originals = files
-                .iter()
-                .filter(|file| matches!(file.role, Role::Saved(_) | Role::Shared | Role::Unsaved));
-            let versions: BTreeSet<Version> = originals.map(Output::version).collect();
+            let originals = files.iter().filter(|file| {
+                matches!(
+                    file.role,
+                    OutputRole::Saved(_) | OutputRole::Shared | OutputRole::Unsaved
+                )
+            });
+            let versions: BTreeSet<Version> = originals.map(OutputFile::version).collect();
             files.extend(
                 self.waiting_copies()
                     .filter(|copy| !versions.contains(&copy.version())),
@@ -115,7 +118,7 @@ impl Folder {
     }
 
     /// The new and changed files in the working directory and beside it.
-    fn files_in_trial_folder(&self) -> Vec<Output> {
+    fn files_in_trial_folder(&self) -> Vec<OutputFile> {
         let Some(sent) = sent_files(&self.spool) else {
             return Vec::new();
         };
@@ -152,7 +155,10 @@ impl Folder {
         let mut saved = saved_versions(&self.spool);
         saved.sort_by_key(|(_, step)| *step);
         let saved: BTreeMap<_, _> = saved.into_iter().collect();
-        for file in files.iter_mut().filter(|file| file.role == Role::Other) {
+        for file in files
+            .iter_mut()
+            .filter(|file| file.role == OutputRole::Other)
+        {
             let path = file.path.strip_prefix(&work).map(Path::to_owned);
             let path = path.unwrap_or_else(|_| file.name.replacen(PARENT, "..", 1).into());
             // A copy in another place, such as `best/model.pt`, may have the same version. The program wants that file to outlast the
@@ -160,18 +166,20 @@ impl Folder {
             let is_source = path.ancestors().any(|above| sources.contains(above));
             file.role = match saved.get(&file.version()).filter(|_| is_source) {
                 // The file is also in a checkpoint. But that checkpoint has another value, so the fleet may delete it.
-                _ if path.starts_with(RIVAL) => Role::PossiblyBest,
-                Some(Some(step)) => Role::Saved(*step),
-                Some(None) => Role::Shared,
-                None if file.name.split('/').any(|part| names.contains(part)) => Role::Unsaved,
-                None => Role::Other,
+                _ if path.starts_with(RIVAL) => OutputRole::PossiblyBest,
+                Some(Some(step)) => OutputRole::Saved(*step),
+                Some(None) => OutputRole::Shared,
+                None if file.name.split('/').any(|part| names.contains(part)) => {
+                    OutputRole::Unsaved
+                }
+                None => OutputRole::Other,
             };
         }
         files
     }
 
     /// What further ranks have last passed to a plain `bonfire.save`, unless they have named the same file as rank 0.
-    fn files_of_further_ranks(&self) -> Vec<Output> {
+    fn files_of_further_ranks(&self) -> Vec<OutputFile> {
         let parts = self.rank_parts();
         let first = parts.get("rank-0").map(|part| &part.place);
         let others = parts.iter().filter(|(_, part)| Some(&part.place) != first);
@@ -181,7 +189,7 @@ impl Folder {
     }
 
     /// The files of checkpoints that had not reached the fleet yet. Includes chunks only if unpacking has failed.
-    fn waiting_copies(&self) -> impl Iterator<Item = Output> {
+    fn waiting_copies(&self) -> impl Iterator<Item = OutputFile> {
         let files = entries(&self.spool)
             .filter(|path| path.is_dir())
             .flat_map(|folder| {
@@ -196,21 +204,25 @@ impl Folder {
                     name_of(path).starts_with(".bonfire-")
                 })
             });
-        files.filter(|file| file.bytes > 0).map(|file| Output {
-            role: Role::Unsaved,
+        files.filter(|file| file.bytes > 0).map(|file| OutputFile {
+            role: OutputRole::Unsaved,
             ..file
         })
     }
 }
 
 /// The regular files below a folder. Each name begins with `prefix`.
-pub(super) fn walk(root: &Path, prefix: &str, is_skipped: &dyn Fn(&Path) -> bool) -> Vec<Output> {
-    let mut pending = vec![(root.to_owned(), Role::Other)];
+pub(super) fn walk(
+    root: &Path,
+    prefix: &str,
+    is_skipped: &dyn Fn(&Path) -> bool,
+) -> Vec<OutputFile> {
+    let mut pending = vec![(root.to_owned(), OutputRole::Other)];
     let mut files = Vec::new();
     while let Some((path, parent_role)) = pending.pop() {
         let relative = path.strip_prefix(root).unwrap_or(&path);
         let mut role = if is_credentials(relative) {
-            Role::Credentials
+            OutputRole::Credentials
         } else {
             parent_role
         };
@@ -219,8 +231,8 @@ pub(super) fn walk(root: &Path, prefix: &str, is_skipped: &dyn Fn(&Path) -> bool
                 let inner: Vec<PathBuf> = fs::read_dir(&path)?
                     .map(|entry| Ok(entry?.path()))
                     .collect::<io::Result<_>>()?;
-                if role == Role::Other && path != root && is_cache(&path, &inner) {
-                    role = Role::Cache;
+                if role == OutputRole::Other && path != root && is_cache(&path, &inner) {
+                    role = OutputRole::Cache;
                 }
                 let wanted = inner
                     .into_iter()
@@ -231,13 +243,13 @@ pub(super) fn walk(root: &Path, prefix: &str, is_skipped: &dyn Fn(&Path) -> bool
         });
         let ((bytes, modified), role) = match found {
             Ok(Some(fingerprint)) => (fingerprint, role),
-            Err(error) if error.kind() != io::ErrorKind::NotFound && role == Role::Other => {
-                ((0, 0), Role::Unreadable)
+            Err(error) if error.kind() != io::ErrorKind::NotFound && role == OutputRole::Other => {
+                ((0, 0), OutputRole::Unreadable)
             }
             Ok(None) | Err(_) => continue,
         };
         let name = format!("{prefix}{}", relative.display());
-        files.push(Output {
+        files.push(OutputFile {
             name,
             path,
             bytes,

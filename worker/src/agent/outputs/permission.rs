@@ -7,15 +7,15 @@ use bonfire_domain::WallMs;
 use bonfire_domain::cluster::ONLY_FOR_THE_BEST;
 use bonfire_domain::outputs::AttemptFacts;
 
-use super::calls::Receipt;
-use super::list::{Output, Role};
+use super::calls::DeliveryReceipt;
+use super::list::{OutputFile, OutputRole};
 
 /// Why a file may be deleted. The text is for the trial's log.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Permission(&'static str);
 
 /// Which files of a folder may be deleted.
-pub(super) enum Permits {
+pub(super) enum DeletionPermits {
     Everything(#[expect(dead_code, reason = "it is only a proof")] Permission),
     /// A file may be deleted only while its size and modification time are the ones listed here.
     Files(BTreeMap<PathBuf, ((u64, i128), Permission)>),
@@ -28,17 +28,17 @@ impl Permission {
 
     // The fleet has stored the file.
 
-    pub fn delivered(_: &Receipt) -> Permission {
+    pub fn delivered(_: &DeliveryReceipt) -> Permission {
         Permission("stored as an artifact")
     }
 
-    pub fn in_checkpoint(role: Role, facts: &AttemptFacts) -> Option<Permission> {
+    pub fn in_checkpoint(role: OutputRole, facts: &AttemptFacts) -> Option<Permission> {
         match role {
-            Role::Saved(step) if facts.stored_steps.contains(&step) => {
+            OutputRole::Saved(step) if facts.stored_steps.contains(&step) => {
                 Some(Permission("a stored checkpoint has these files"))
             }
             // The first member reports these checkpoints, and its attempt can only succeed after the last checkpoint.
-            Role::Shared
+            OutputRole::Shared
                 if !facts.is_running && !facts.is_broken && facts.newest_step.is_some() =>
             {
                 Some(Permission("belongs to a shared checkpoint"))
@@ -49,8 +49,9 @@ impl Permission {
 
     // A person has said so.
 
-    pub fn by_checkpoint_keep(role: Role, facts: &AttemptFacts) -> Option<Permission> {
-        let is_replaced = matches!(role, Role::Saved(step) if Some(step) <= facts.newest_step);
+    pub fn by_checkpoint_keep(role: OutputRole, facts: &AttemptFacts) -> Option<Permission> {
+        let is_replaced =
+            matches!(role, OutputRole::Saved(step) if Some(step) <= facts.newest_step);
         is_replaced.then_some(Permission(
             "replaced by a newer checkpoint; checkpoint.keep says how many stay",
         ))
@@ -85,37 +86,37 @@ impl Permission {
 
     // The file is not an output.
 
-    pub fn no_output(role: Role) -> Option<Permission> {
+    pub fn no_output(role: OutputRole) -> Option<Permission> {
         match role {
-            Role::Cache => Some(Permission("a cache; name it in the spec under keep")),
-            Role::Credentials => Some(Permission("credentials")),
+            OutputRole::Cache => Some(Permission("a cache; name it in the spec under keep")),
+            OutputRole::Credentials => Some(Permission("credentials")),
             _ => None,
         }
     }
 
     /// For a checkpoint that the program had only opened. Beside other files, an empty file may be a marker.
-    pub fn empty<'a>(mut checkpoint: impl Iterator<Item = &'a Output>) -> Option<Permission> {
+    pub fn empty<'a>(mut checkpoint: impl Iterator<Item = &'a OutputFile>) -> Option<Permission> {
         checkpoint
             .all(|file| file.bytes == 0)
             .then_some(Permission("empty"))
     }
 }
 
-impl Permits {
-    pub fn none() -> Permits {
-        Permits::Files(BTreeMap::new())
+impl DeletionPermits {
+    pub fn none() -> DeletionPermits {
+        DeletionPermits::Files(BTreeMap::new())
     }
 
-    pub fn add(&mut self, file: &Output, permission: Permission) {
-        if let Permits::Files(files) = self {
+    pub fn add(&mut self, file: &OutputFile, permission: Permission) {
+        if let DeletionPermits::Files(files) = self {
             files.insert(file.path.clone(), ((file.bytes, file.modified), permission));
         }
     }
 
-    pub fn cover(&self, file: &Output) -> bool {
+    pub fn cover(&self, file: &OutputFile) -> bool {
         match self {
-            Permits::Everything(_) => true,
-            Permits::Files(files) => files
+            DeletionPermits::Everything(_) => true,
+            DeletionPermits::Files(files) => files
                 .get(&file.path)
                 .is_some_and(|(fingerprint, _)| *fingerprint == (file.bytes, file.modified)),
         }

@@ -6,9 +6,9 @@ use std::{fs, io};
 use bonfire_domain::AttemptId;
 use bonfire_runtime::protocol::spool::{sent_files, work_folder};
 
-use super::folder::{Folder, Record, SET_ASIDE_FOLDER, TRASH_PREFIX, empty_trash};
+use super::folder::{AttemptFolders, OutputRecord, SET_ASIDE_FOLDER, TRASH_PREFIX, empty_trash};
 use super::list::{entries, name_of};
-use super::permission::{Permission, Permits};
+use super::permission::{DeletionPermits, Permission};
 
 /// The start of the names of the folders with working directories.
 pub const TRIAL_PREFIX: &str = "trial-";
@@ -51,7 +51,7 @@ pub fn tidy_folder(data_folder: &Path) -> bool {
 /// Deletes the outputs of a sweep that are set aside. The data folder must belong to a worker of the coordinator that has just deleted the
 /// sweep. The caller must hold the folder's lock.
 pub fn delete_outputs_of_sweep(data_folder: &Path, sweep: &str) {
-    for folder in Folder::all_aside(data_folder) {
+    for folder in AttemptFolders::all_aside(data_folder) {
         let trial = folder
             .record
             .writer
@@ -63,7 +63,7 @@ pub fn delete_outputs_of_sweep(data_folder: &Path, sweep: &str) {
             // After an error, the next worker in the folder tries again.
             empty_trash(
                 folder
-                    .delete(&Permits::Everything(permission))
+                    .delete(&DeletionPermits::Everything(permission))
                     .unwrap_or_default(),
             );
         }
@@ -75,7 +75,7 @@ pub fn hand_over_outputs(from: &Path, to: &Path) {
     tidy_folder(from);
     let target = to.join(SET_ASIDE_FOLDER);
     // Files that the fleet has refused stay at the path that the user was told.
-    for folder in Folder::all_aside(from)
+    for folder in AttemptFolders::all_aside(from)
         .iter()
         .filter(|folder| folder.record.since.is_none())
     {
@@ -89,7 +89,7 @@ pub fn hand_over_outputs(from: &Path, to: &Path) {
 
 /// Sets aside what an earlier attempt has left at the path of a trial's folder.
 pub(super) fn set_aside_leftovers(trial: &Path) -> io::Result<()> {
-    match Folder::read(trial) {
+    match AttemptFolders::read(trial) {
         Some(folder) => folder.set_aside(),
         // Version 0.3.0 writes no record, and a power failure may destroy a record.
         None if trial.is_dir() => {
@@ -99,11 +99,11 @@ pub(super) fn set_aside_leftovers(trial: &Path) -> io::Result<()> {
             let spool = trial.parent().into_iter().flat_map(entries).find(is_owner);
             let spool =
                 spool.map_or_else(|| format!("of-{}", name_of(trial)), |spool| name_of(&spool));
-            Folder::new(
+            AttemptFolders::new(
                 trial,
-                Record {
+                OutputRecord {
                     spool,
-                    ..Record::default()
+                    ..OutputRecord::default()
                 },
             )
             .set_aside()
@@ -112,9 +112,9 @@ pub(super) fn set_aside_leftovers(trial: &Path) -> io::Result<()> {
     }
 }
 
-impl super::Outputs {
+impl super::OutputStorage {
     /// The folder of an attempt that an earlier worker has left to send.
-    pub fn folder_of(&self, id: AttemptId) -> Option<Folder> {
+    pub fn folder_of(&self, id: AttemptId) -> Option<AttemptFolders> {
         running_folders(&self.data_folder.join(SPOOL)).find(|folder| folder.id() == Some(id))
     }
 }
@@ -125,10 +125,10 @@ pub fn own_trial_folder(spool: &Path) -> Option<PathBuf> {
     sent_files(spool).and(work.parent().map(Path::to_owned))
 }
 
-pub(super) fn running_folders(spool: &Path) -> impl Iterator<Item = Folder> + use<> {
+pub(super) fn running_folders(spool: &Path) -> impl Iterator<Item = AttemptFolders> + use<> {
     trial_folders(spool)
         .into_iter()
-        .filter_map(|trial| Folder::read(&trial))
+        .filter_map(|trial| AttemptFolders::read(&trial))
 }
 
 /// Includes folders of which only the record is left.

@@ -6,17 +6,17 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::cluster::{NOT_KEPT_NOTES_MAX, list_names, not_kept_note};
-use bonfire_domain::outputs::{AttemptFacts, Delivery, FileSet, Terms, Writer};
+use bonfire_domain::outputs::{AttemptFacts, Delivery, FileSet, OutputPolicy, Writer};
 use bonfire_launch::secrets::secrets_of;
 use bonfire_runtime::machine::clock;
 
 use super::calls::{deliver, request_policy};
-use super::choose::{Fate, Rules};
-use super::folder::Folder;
-use super::list::Output;
-use super::permission::{Permission, Permits};
-use super::upload::{Refused, Uploader};
-use super::{Outputs, blocking, digest_of_secrets, unstored};
+use super::choose::{OutputDecision, SelectionRules};
+use super::folder::AttemptFolders;
+use super::list::OutputFile;
+use super::permission::{DeletionPermits, Permission};
+use super::upload::{OutputUploader, RefusedFiles};
+use super::{OutputStorage, blocking, digest_of_secrets, unstored};
 use crate::agent::blobs::fetcher::FetchError;
 
 /// Smaller uploads need no reserved space on the coordinator's disk.
@@ -29,25 +29,25 @@ const PARTIAL_DELIVERY_INTERVAL: Duration = Duration::from_secs(600);
 /// The files to upload, for the two file sets of a [`Delivery`].
 #[derive(Default)]
 struct FilesToUpload {
-    usual: Vec<Output>,
-    large: Vec<Output>,
+    usual: Vec<OutputFile>,
+    large: Vec<OutputFile>,
 }
 
 /// Stores the outputs of one folder, and collects the permits to delete the local files.
-pub(super) struct Storing<'a> {
-    pub outputs: &'a Outputs,
-    pub folder: &'a mut Folder,
+pub(super) struct FolderStoreTask<'a> {
+    pub outputs: &'a OutputStorage,
+    pub folder: &'a mut AttemptFolders,
     pub writer: Writer,
     /// The permits stay valid after an error.
-    pub permits: Permits,
+    pub permits: DeletionPermits,
     /// Lines for the trial's log.
     pub messages: Vec<String>,
 }
 
-impl Storing<'_> {
+impl FolderStoreTask<'_> {
     pub async fn store(
         &mut self,
-        mut policy: Terms,
+        mut policy: OutputPolicy,
         facts: &AttemptFacts,
     ) -> Result<(), FetchError> {
         let fetcher = &self.outputs.fetcher;
@@ -81,11 +81,11 @@ impl Storing<'_> {
         let mut left = Vec::new();
         for (file, decision) in decisions {
             match decision {
-                Fate::Store { is_large: false } => sets.usual.push(file),
-                Fate::Store { is_large: true } => sets.large.push(file),
-                Fate::Delete(permission) => deleted.push((file, permission)),
-                Fate::Leave(reason) => left.push((file, reason)),
-                Fate::Wait => {}
+                OutputDecision::Store { is_large: false } => sets.usual.push(file),
+                OutputDecision::Store { is_large: true } => sets.large.push(file),
+                OutputDecision::Delete(permission) => deleted.push((file, permission)),
+                OutputDecision::Leave(reason) => left.push((file, reason)),
+                OutputDecision::Wait => {}
             }
         }
         let (mut delivery, uploaded) = self
@@ -138,7 +138,7 @@ impl Storing<'_> {
     }
 
     /// The outputs without a permit.
-    pub async fn undecided(&self) -> Vec<Output> {
+    pub async fn undecided(&self) -> Vec<OutputFile> {
         let folder = self.folder.clone();
         let mut files = blocking(move || folder.list()).await;
         files.retain(|file| !self.permits.cover(file));
@@ -146,8 +146,8 @@ impl Storing<'_> {
     }
 
     /// For each reason, a note with the machine and the path of the files that stay.
-    pub fn notes_on(&self, left: &Refused) -> Vec<String> {
-        let note = |(reason, files): (&str, Vec<&Output>)| {
+    pub fn notes_on(&self, left: &RefusedFiles) -> Vec<String> {
+        let note = |(reason, files): (&str, Vec<&OutputFile>)| {
             let paths: Vec<PathBuf> = files
                 .iter()
                 .map(|file| self.folder.path_aside(&file.path))
@@ -180,17 +180,17 @@ impl Storing<'_> {
 
     async fn choose(
         &mut self,
-        files: Vec<Output>,
-        policy: &Terms,
+        files: Vec<OutputFile>,
+        policy: &OutputPolicy,
         facts: &AttemptFacts,
-    ) -> Vec<(Output, Fate)> {
+    ) -> Vec<(OutputFile, OutputDecision)> {
         let record = self.folder.record.clone();
         let policy = policy.clone();
         let facts = facts.clone();
         let prefix = self.prefix();
         let is_temporary = self.outputs.is_temporary;
         let choose = move || {
-            Rules {
+            SelectionRules {
                 record: &record,
                 policy: &policy,
                 facts: &facts,
@@ -208,12 +208,12 @@ impl Storing<'_> {
     async fn upload(
         &mut self,
         sets: FilesToUpload,
-        policy: &Terms,
+        policy: &OutputPolicy,
         mut entries_left: usize,
-        left: &mut Refused,
-    ) -> Result<(Delivery, Vec<Output>), FetchError> {
+        left: &mut RefusedFiles,
+    ) -> Result<(Delivery, Vec<OutputFile>), FetchError> {
         let record = &self.folder.record;
-        let uploader = Uploader {
+        let uploader = OutputUploader {
             fetcher: self.outputs.fetcher.clone(),
             prefix: self.prefix(),
             secrets: (digest_of_secrets(&record.secrets) == record.secret_values)
@@ -225,7 +225,7 @@ impl Storing<'_> {
         let mut since = Instant::now();
         for (is_large, mut files) in [(false, sets.usual), (true, sets.large)] {
             let single = files.extract_if(.., |file| file.bytes <= policy.blob_bytes_max);
-            let single: Vec<Output> = single.take(ENTRIES_MAX.min(entries_left)).collect();
+            let single: Vec<OutputFile> = single.take(ENTRIES_MAX.min(entries_left)).collect();
             entries_left -= single.len();
             for file in single {
                 match uploader
@@ -261,7 +261,11 @@ impl Storing<'_> {
         Ok((delivery, uploaded))
     }
 
-    async fn deliver(&mut self, delivery: &Delivery, files: Vec<Output>) -> Result<(), FetchError> {
+    async fn deliver(
+        &mut self,
+        delivery: &Delivery,
+        files: Vec<OutputFile>,
+    ) -> Result<(), FetchError> {
         let receipt = deliver(&self.outputs.fetcher, delivery).await?;
         files
             .iter()
@@ -285,18 +289,18 @@ fn file_set_of(delivery: &mut Delivery, is_large: bool) -> &mut FileSet {
     }
 }
 
-fn bytes_to_store(decisions: &[(Output, Fate)]) -> u64 {
+fn bytes_to_store(decisions: &[(OutputFile, OutputDecision)]) -> u64 {
     decisions
         .iter()
-        .filter(|(_, decision)| matches!(decision, Fate::Store { .. }))
+        .filter(|(_, decision)| matches!(decision, OutputDecision::Store { .. }))
         .map(|(file, _)| file.bytes)
         .sum()
 }
 
 fn group_by_reason<'a>(
-    files: impl Iterator<Item = (&'a Output, &'a str)>,
-) -> BTreeMap<&'a str, Vec<&'a Output>> {
-    let mut groups: BTreeMap<&str, Vec<&Output>> = BTreeMap::new();
+    files: impl Iterator<Item = (&'a OutputFile, &'a str)>,
+) -> BTreeMap<&'a str, Vec<&'a OutputFile>> {
+    let mut groups: BTreeMap<&str, Vec<&OutputFile>> = BTreeMap::new();
     files.for_each(|(file, reason)| groups.entry(reason).or_default().push(file));
     groups
 }

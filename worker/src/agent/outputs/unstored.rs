@@ -12,14 +12,18 @@ use bonfire_runtime::protocol::draft::{Draft, PARTS};
 use bonfire_runtime::protocol::spool::{PackedCheckpoint, packed_checkpoints};
 
 use super::blocking;
-use super::folder::Folder;
+use super::folder::AttemptFolders;
 use super::list::{UNSTORED, entries};
 use crate::agent::blobs::archive::restore;
 use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::publish::kept_files;
 
 /// A checkpoint that cannot be moved or unpacked stays, and counts as an output under another name.
-pub(super) async fn unpack_all(fetcher: &BlobFetcher, folder: &Folder, facts: &AttemptFacts) {
+pub(super) async fn unpack_all(
+    fetcher: &BlobFetcher,
+    folder: &AttemptFolders,
+    facts: &AttemptFacts,
+) {
     let spool = folder.spool.clone();
     // Most entries are not checkpoints.
     blocking(move || entries(&spool).for_each(|path| drop(move_draft(&spool, &path)))).await;

@@ -12,7 +12,7 @@ use bonfire_launch::secrets::has_secret;
 use tokio::sync::mpsc;
 
 use super::blocking;
-use super::list::Output;
+use super::list::OutputFile;
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 
 /// Larger files are not searched for secrets: weights would contain a short secret by chance.
@@ -21,11 +21,11 @@ const SEARCHED_BYTES_MAX: u64 = 16 << 20;
 const CHUNK_BYTES_MAX: u64 = 64 << 20;
 
 /// Files that stay on the worker, each with the reason.
-pub(super) type Refused = Vec<(Output, String)>;
+pub(super) type RefusedFiles = Vec<(OutputFile, String)>;
 
 /// Uploads the output files of one attempt, and refuses files that are unreadable or contain a secret.
 #[derive(Clone)]
-pub(super) struct Uploader {
+pub(super) struct OutputUploader {
     pub fetcher: BlobFetcher,
     /// The start of the names of the artifacts.
     pub prefix: String,
@@ -34,11 +34,11 @@ pub(super) struct Uploader {
     pub blob_bytes_max: u64,
 }
 
-impl Uploader {
+impl OutputUploader {
     /// Uploads a file as one blob, and adds the blob to the set. The inner error says why the file must stay.
     pub async fn add_entry(
         &self,
-        file: &Output,
+        file: &OutputFile,
         set: &mut FileSet,
     ) -> Result<Result<(), String>, FetchError> {
         let uploader = self.clone();
@@ -56,9 +56,9 @@ impl Uploader {
     /// Uploads files with a manifest, and adds the manifest to the set. Reads the next chunk while the previous chunk is sent.
     pub async fn add_packed(
         &self,
-        files: Vec<Output>,
+        files: Vec<OutputFile>,
         set: &mut FileSet,
-    ) -> Result<Refused, FetchError> {
+    ) -> Result<RefusedFiles, FetchError> {
         let (sender, mut full_chunks) = mpsc::channel(1);
         let uploader = self.clone();
         let packing = blocking(move || uploader.pack(files, &sender));
@@ -87,9 +87,9 @@ impl Uploader {
 
     fn pack(
         &self,
-        files: Vec<Output>,
+        files: Vec<OutputFile>,
         full_chunks: &mpsc::Sender<Vec<u8>>,
-    ) -> (Vec<ManifestFile>, Refused) {
+    ) -> (Vec<ManifestFile>, RefusedFiles) {
         let chunk_bytes = CHUNK_BYTES_MAX.min(self.blob_bytes_max) as usize;
         let mut chunk = Vec::new();
         let mut position = 0;
@@ -127,7 +127,7 @@ impl Uploader {
     /// Passes the bytes of a file to `take`, and returns their digest. No byte of a file with a secret is passed on.
     fn read(
         &self,
-        file: &Output,
+        file: &OutputFile,
         mut take: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<BlobRef, String> {
         let unreadable = |error: io::Error| format!("cannot be read: {error}");

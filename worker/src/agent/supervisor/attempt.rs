@@ -22,7 +22,7 @@ use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::server::BlobServer;
 use crate::agent::load::{DataFiles, LoadProgress, Loader};
-use crate::agent::outputs::TrialFolder;
+use crate::agent::outputs::LockedTrialFolder;
 use crate::agent::slot::Limits;
 
 /// An executor that waits for space repeats that more often.
@@ -44,7 +44,7 @@ pub(super) struct ActiveAttempt {
     /// Downloads its rows, if they are read in pieces.
     pub(super) blob_server: Option<BlobServer>,
     /// Has the working directory of its program. Set until the outputs are stored.
-    pub(super) folder: Option<TrialFolder>,
+    pub(super) folder: Option<LockedTrialFolder>,
     /// Lets its program read `data.files`.
     pub(super) data_files: Option<DataFiles>,
     /// Whether its executor has got the order to begin.

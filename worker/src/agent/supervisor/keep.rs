@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::attempt::event_input;
 use super::{SlotSupervisors, TaskResult};
-use crate::agent::outputs::{Filler, Report};
+use crate::agent::outputs::{FullDiskCause, OutputReport};
 
 /// The task that stores the outputs of an attempt.
 pub(super) struct Keeping {
@@ -108,7 +108,7 @@ impl SlotSupervisors {
         &mut self,
         slot: Slot,
         id: AttemptId,
-        kept: Report,
+        kept: OutputReport,
     ) -> Vec<SessionInput> {
         let Some(attempt) = self.attempt(slot, id) else {
             return vec![];
@@ -116,11 +116,11 @@ impl SlotSupervisors {
         attempt.keeping = None;
         if let Some(AttemptEnd::Failed { failure, detail }) = &mut attempt.end {
             match kept.full_disk_cause {
-                Some(Filler::OwnFiles) => {
+                Some(FullDiskCause::OwnFiles) => {
                     let after_code = detail.find(':').unwrap_or(detail.len());
                     detail.insert_str(after_code, &format!(": {FILLED_DISK}"));
                 }
-                Some(Filler::OtherFiles) => {
+                Some(FullDiskCause::OtherFiles) => {
                     *failure = Failure::Io;
                     *detail = format!("other files have filled the worker's disk: {detail}");
                 }

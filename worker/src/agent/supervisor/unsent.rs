@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::SlotSupervisors;
 use super::attempt::ActiveAttempt;
 use super::health::Diagnosis;
-use crate::agent::outputs::{Folder, TrialFolder, own_trial_folder};
+use crate::agent::outputs::{AttemptFolders, LockedTrialFolder, own_trial_folder};
 
 /// An attempt whose end is not reported yet. See [`ActiveAttempt`] for the fields.
 #[derive(Serialize, Deserialize)]
@@ -109,7 +109,7 @@ impl SlotSupervisors {
                 has_finished: false,
             };
             let record = outputs.record(writer, &keep.spool, keep.patterns, keep.secrets);
-            let folder = Folder::new(&own_trial_folder(&keep.spool)?, record);
+            let folder = AttemptFolders::new(&own_trial_folder(&keep.spool)?, record);
             // Without the record, another restart would find a folder of an unknown trial, and only set it aside.
             let _ = folder.write_record();
             Some(folder)
@@ -120,7 +120,7 @@ impl SlotSupervisors {
         let mut attempt = ActiveAttempt {
             spool: unsent.spool.filter(|_| folder.is_none()),
             uploads: CheckpointUploads::adopt(unsent.uploads, unsent.published, unsent.late_values),
-            folder: folder.map(|folder| TrialFolder { folder, lock: None }),
+            folder: folder.map(|folder| LockedTrialFolder { folder, lock: None }),
             has_begun: true,
             end: Some(unsent.end),
             // The machine's state today says nothing about a failure back then.

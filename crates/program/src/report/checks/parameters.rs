@@ -17,7 +17,7 @@ use bonfire_domain::spec::{Piece, Program, SEED, Spec, pieces, prefix_of_all};
 const EVENT_BYTES: usize = 16;
 
 /// Watches with inotify whether a program opens the parameter file, to warn about parameters that the program never gets.
-pub struct Unread {
+pub struct UnreadParameters {
     /// The parameters that no argument names.
     names: Vec<String>,
     events: File,
@@ -27,14 +27,14 @@ pub struct Unread {
     is_copy_read: bool,
 }
 
-impl Unread {
+impl UnreadParameters {
     /// Must be called before the program starts. `None` if the program needs nothing from `path`, or the file cannot be watched.
     pub fn watch(
         program: &Program,
         sweep: &Spec,
         parameters: &Assignment,
         path: &Path,
-    ) -> Option<Unread> {
+    ) -> Option<UnreadParameters> {
         let names = outside_arguments(program, sweep, parameters);
         if names.is_empty() {
             return None;
@@ -43,7 +43,7 @@ impl Unread {
         fs::copy(path, &copy).ok()?;
         let events = inotify().ok()?;
         add_watch(&events, &copy).ok()?;
-        Some(Unread {
+        Some(UnreadParameters {
             names,
             watch: add_watch(&events, path).ok()?,
             events,

@@ -6,7 +6,7 @@
 use crate::report::metrics::MetricsLine;
 
 /// Detects that a resumed program ignores the restored checkpoint and trains from the beginning.
-pub struct Anew {
+pub struct RestartDetector {
     /// The position of the checkpoint.
     epoch: u64,
     step: u64,
@@ -16,9 +16,9 @@ pub struct Anew {
     has_worked: bool,
 }
 
-impl Anew {
-    pub fn new(epoch: u64, step: u64) -> Anew {
-        Anew {
+impl RestartDetector {
+    pub fn new(epoch: u64, step: u64) -> RestartDetector {
+        RestartDetector {
             epoch,
             step,
             early_result: None,
@@ -73,7 +73,7 @@ mod tests {
             ("1 2 3 4 ; 5", false),
             ("@0 ; @400 ; @500", false),
         ] {
-            let mut detector = Anew::new(4, 400);
+            let mut detector = RestartDetector::new(4, 400);
             let mut found = false;
             for word in script.split(' ') {
                 let line = MetricsLine {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bonfire_domain::spec::PrintedMetrics;
 
-use super::Fact;
+use super::HookEvent;
 use crate::report::bars::is_bar;
 use crate::report::printed::{value_of, with_number, without_colours};
 
@@ -14,27 +14,27 @@ const LINES_MAX: usize = 10_000;
 
 /// How many steps a program has begun, and how many writes the program has announced.
 #[derive(Clone, Copy, Default, PartialEq)]
-pub struct Counts {
+pub struct HookCounts {
     pub steps: u64,
     pub writes: u64,
 }
 
 /// A printed line as the hook has reported it.
-struct Line {
+struct HookedLine {
     text: String,
     value: Option<String>,
     time: Duration,
     /// Since when a bar has shown the value.
     since: Duration,
-    counts: Counts,
+    counts: HookCounts,
 }
 
 /// Matches lines of the output with the hook's lines, to find when each line was printed.
-pub(super) struct Lines {
+pub(super) struct PrintedLineMatcher {
     metrics: PrintedMetrics,
     objective: String,
     /// The lines that match a pattern, and that the output has not shown.
-    waiting: VecDeque<Line>,
+    waiting: VecDeque<HookedLine>,
     /// The times of the last line, and of the last value, that the output has shown.
     shown_line_time: Duration,
     shown_value_time: Duration,
@@ -42,9 +42,9 @@ pub(super) struct Lines {
     epoch: Option<String>,
 }
 
-impl Lines {
-    pub fn new(metrics: PrintedMetrics, objective: &str) -> Lines {
-        Lines {
+impl PrintedLineMatcher {
+    pub fn new(metrics: PrintedMetrics, objective: &str) -> PrintedLineMatcher {
+        PrintedLineMatcher {
             metrics,
             objective: objective.to_owned(),
             waiting: VecDeque::new(),
@@ -59,7 +59,7 @@ impl Lines {
         !self.metrics.is_empty()
     }
 
-    pub fn add(&mut self, line: &str, time: Duration, counts: Counts) -> Option<Fact> {
+    pub fn add(&mut self, line: &str, time: Duration, counts: HookCounts) -> Option<HookEvent> {
         let text = without_colours(line).trim_end().to_owned();
         self.metrics.find(&with_number(&text, "0.0")).next()?;
         let value = self.find(&self.objective, &text);
@@ -73,15 +73,15 @@ impl Lines {
         let is_new_epoch =
             epoch.is_some() && std::mem::replace(&mut self.epoch, epoch) != self.epoch;
         let fact = match &value {
-            Some(value) if since == time => Some(Fact::Value {
+            Some(value) if since == time => Some(HookEvent::Value {
                 number: value_of(value).as_f64(),
                 is_in_bar,
             }),
-            _ => is_new_epoch.then_some(Fact::Report),
+            _ => is_new_epoch.then_some(HookEvent::Report),
         };
         self.waiting
             .drain(..self.waiting.len().saturating_sub(LINES_MAX));
-        self.waiting.push_back(Line {
+        self.waiting.push_back(HookedLine {
             text,
             value,
             time,
@@ -117,7 +117,7 @@ impl Lines {
         Some(time)
     }
 
-    pub fn counts_at(&self, state: &str) -> Option<Counts> {
+    pub fn counts_at(&self, state: &str) -> Option<HookCounts> {
         Some(self.waiting.iter().rfind(|line| line.text == state)?.counts)
     }
 

@@ -10,15 +10,15 @@ use serde::{Deserialize, Serialize};
 
 /// An event in a program, with the time and the thread or process that caused the event.
 #[derive(Serialize, Deserialize)]
-pub struct Record {
-    pub author: Author,
+pub struct HookRecord {
+    pub author: RecordAuthor,
     pub time: Duration,
-    pub fact: Fact,
+    pub fact: HookEvent,
 }
 
 /// The process and the thread or task that a record comes from.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Author {
+pub struct RecordAuthor {
     /// The rank of the worker, and the process id on that worker.
     pub process: (usize, u32),
     /// The number of a thread, or of a task in a thread pool. 0 for the main thread, and for a thread that trains.
@@ -31,7 +31,7 @@ pub struct Author {
 
 /// What the hook has seen a program do.
 #[derive(Serialize, Deserialize)]
-pub enum Fact {
+pub enum HookEvent {
     Step,
     /// A step of an optimiser that may train another model.
     Aside,
@@ -47,7 +47,7 @@ pub enum Fact {
     },
     /// A printed new epoch, or a line in the metrics file.
     Report,
-    Write(Write),
+    Write(AnnouncedWrite),
     JobRuns,
     JobEnds {
         /// The job has failed, or further jobs may add to the same save.
@@ -59,8 +59,8 @@ pub enum Fact {
 ///
 /// The script waits until this value is dropped.
 #[derive(Serialize, Deserialize)]
-pub struct Write {
-    pub change: Change,
+pub struct AnnouncedWrite {
+    pub change: FileChangeKind,
     /// Identifies the line of code and its callers.
     pub site: i64,
     /// In the working directory: the path, and for a rename the old path. `None` if no pattern can match the path.
@@ -72,9 +72,9 @@ pub struct Write {
     answer: Option<PathBuf>,
 }
 
-/// How a [`Write`] changes a file or folder.
+/// How a [`AnnouncedWrite`] changes a file or folder.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub enum Change {
+pub enum FileChangeKind {
     /// The file is emptied, and written again.
     Replace,
     /// Some of the file's bytes may stay.
@@ -86,24 +86,24 @@ pub enum Change {
     Failed,
 }
 
-impl Fact {
+impl HookEvent {
     /// `folder`: where scripts wait for answers.
-    pub(super) fn parse(kind: &str, text: &str, folder: &Path) -> Option<Fact> {
+    pub(super) fn parse(kind: &str, text: &str, folder: &Path) -> Option<HookEvent> {
         let change = match kind {
-            "aside" => return Some(Fact::Aside),
-            "load" => return Some(Fact::Load),
-            "validation" => return Some(Fact::Validation),
-            "job" => return Some(Fact::JobRuns),
+            "aside" => return Some(HookEvent::Aside),
+            "load" => return Some(HookEvent::Load),
+            "validation" => return Some(HookEvent::Validation),
+            "job" => return Some(HookEvent::JobRuns),
             "done" | "partial" => {
-                return Some(Fact::JobEnds {
+                return Some(HookEvent::JobEnds {
                     may_be_partial: kind == "partial",
                 });
             }
-            "replace" => Change::Replace,
-            "edit" => Change::Edit,
-            "name" => Change::Name,
-            "remove" => Change::Remove,
-            "failed" => Change::Failed,
+            "replace" => FileChangeKind::Replace,
+            "edit" => FileChangeKind::Edit,
+            "name" => FileChangeKind::Name,
+            "remove" => FileChangeKind::Remove,
+            "failed" => FileChangeKind::Failed,
             _ => return None,
         };
         let mut fields = text.split('\0');
@@ -118,7 +118,7 @@ impl Fact {
         let path = next();
         let source = next();
         let real = next().unwrap_or_default();
-        Some(Fact::Write(Write {
+        Some(HookEvent::Write(AnnouncedWrite {
             change,
             site,
             path,
@@ -129,7 +129,7 @@ impl Fact {
     }
 }
 
-impl Drop for Write {
+impl Drop for AnnouncedWrite {
     fn drop(&mut self) {
         if let Some(path) = &self.answer {
             let pipe = File::options()

@@ -18,7 +18,7 @@ const UNFINISHED_INTERVAL: Duration = Duration::from_secs(30);
 const COUNTED_BYTES_MAX: usize = 4_000;
 
 /// Limits the size of a log. Takes all lines of the output, and passes the lines that fit to `print`.
-pub(super) struct Budget<P> {
+pub(super) struct LogBudget<P> {
     print: P,
     /// What may still be logged, as of the last interval.
     available_bytes: i64,
@@ -37,9 +37,9 @@ pub(super) struct Budget<P> {
     is_line_open: bool,
 }
 
-impl<P: FnMut(&str)> Budget<P> {
-    pub fn new(now: Instant, print: P) -> Budget<P> {
-        Budget {
+impl<P: FnMut(&str)> LogBudget<P> {
+    pub fn new(now: Instant, print: P) -> LogBudget<P> {
+        LogBudget {
             print,
             available_bytes: BEGINNING_BYTES,
             interval_start: now,
@@ -173,7 +173,7 @@ mod tests {
         for (per_second, has_gaps) in [(1, false), (50, true)] {
             let log = RefCell::new(Vec::new());
             let start = Instant::now();
-            let mut budget = Budget::new(start, |text: &str| {
+            let mut budget = LogBudget::new(start, |text: &str| {
                 log.borrow_mut().push(text.trim().to_owned())
             });
             budget.available_bytes = 20_000;
@@ -212,7 +212,7 @@ mod tests {
     fn a_progress_bar_is_logged_now_and_then_while_it_moves() {
         let mut log = String::new();
         let start = Instant::now();
-        let mut budget = Budget::new(start, |text: &str| log.push_str(text));
+        let mut budget = LogBudget::new(start, |text: &str| log.push_str(text));
         for second in 0..200 {
             budget.tick(start + Duration::from_secs(second), || {
                 format!("{} %", second.min(50))

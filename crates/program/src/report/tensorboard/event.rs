@@ -18,7 +18,7 @@ const INT32: i32 = 3;
 const INT64: i32 = 9;
 
 /// The scalars of an event, by tag.
-pub struct Scalars {
+pub struct ScalarEvent {
     /// Counted from 1970.
     pub time: Duration,
     pub step: u64,
@@ -27,59 +27,59 @@ pub struct Scalars {
 
 /// Decodes the records of one file.
 #[derive(Default)]
-pub struct Decoder {
+pub struct EventDecoder {
     /// The tags of tensors that are scalars. Writers may say that only with the first value.
     scalar_tags: BTreeSet<String>,
 }
 
 /// The message `tensorflow.Event`: the content of a record.
 #[derive(Message)]
-struct Event {
+struct EventProto {
     #[prost(double, tag = "1")]
     wall_time: f64,
     #[prost(int64, tag = "2")]
     step: i64,
     #[prost(message, optional, tag = "5")]
-    summary: Option<Summary>,
+    summary: Option<SummaryProto>,
 }
 
 /// The message `tensorflow.Summary`: the values of an event.
 #[derive(Message)]
-struct Summary {
+struct SummaryProto {
     #[prost(message, repeated, tag = "1")]
-    values: Vec<Value>,
+    values: Vec<SummaryValueProto>,
 }
 
 /// The message `tensorflow.Summary.Value`: a tag with a number or a tensor.
 #[derive(Message)]
-struct Value {
+struct SummaryValueProto {
     #[prost(string, tag = "1")]
     tag: String,
     #[prost(float, optional, tag = "2")]
     simple_value: Option<f32>,
     #[prost(message, optional, tag = "8")]
-    tensor: Option<Tensor>,
+    tensor: Option<TensorProto>,
     #[prost(message, optional, tag = "9")]
-    metadata: Option<Metadata>,
+    metadata: Option<SummaryMetadataProto>,
 }
 
 /// The message `tensorflow.SummaryMetadata`, which says how to interpret a value.
 #[derive(Message)]
-struct Metadata {
+struct SummaryMetadataProto {
     #[prost(message, optional, tag = "1")]
-    plugin: Option<Plugin>,
+    plugin: Option<PluginDataProto>,
 }
 
 /// Names the TensorBoard plugin that shows a value, such as `scalars`.
 #[derive(Message)]
-struct Plugin {
+struct PluginDataProto {
     #[prost(string, tag = "1")]
     name: String,
 }
 
 /// The data of a tensor. Only tensors with a single number are read.
 #[derive(Message)]
-struct Tensor {
+struct TensorProto {
     #[prost(int32, tag = "1")]
     data_type: i32,
     /// The numbers in little-endian order. If empty, the numbers are in the list for `data_type`.
@@ -135,19 +135,21 @@ fn verify_checksum(reader: &mut impl Read, data: &[u8]) -> io::Result<()> {
     is_intact.then_some(()).ok_or_else(damaged)
 }
 
-impl Decoder {
+impl EventDecoder {
     /// `None` if the record is no event, or has a negative step.
-    pub fn decode(&mut self, record: &[u8]) -> Option<Scalars> {
-        let event = Event::decode(record).ok().filter(|_| !record.is_empty())?;
+    pub fn decode(&mut self, record: &[u8]) -> Option<ScalarEvent> {
+        let event = EventProto::decode(record)
+            .ok()
+            .filter(|_| !record.is_empty())?;
         let values = event.summary.into_iter().flat_map(|summary| summary.values);
-        Some(Scalars {
+        Some(ScalarEvent {
             time: Duration::try_from_secs_f64(event.wall_time).unwrap_or_default(),
             step: u64::try_from(event.step).ok()?,
             scalars: values.filter_map(|value| self.scalar(value)).collect(),
         })
     }
 
-    fn scalar(&mut self, value: Value) -> Option<(String, f64)> {
+    fn scalar(&mut self, value: SummaryValueProto) -> Option<(String, f64)> {
         if let Some(number) = value.simple_value {
             return Some((value.tag, widen(number)));
         }

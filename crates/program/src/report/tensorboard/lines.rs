@@ -11,8 +11,8 @@ use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::metric::METRIC_NAME_BYTES_MAX;
 use bonfire_domain::order::FirstEpoch;
 
-use crate::report::counting::{Counting, TRAINER_METRIC};
-use crate::report::metrics::{MetricsLine, Note};
+use crate::report::counting::{EpochNumbering, TRAINER_METRIC};
+use crate::report::metrics::{MetricsLine, ProgramNote};
 
 /// How long a step waits for a further scalar.
 const WAIT: Duration = Duration::from_millis(200);
@@ -30,7 +30,7 @@ const SPLITS: [&str; 6] = ["train", "validation", "val", "valid", "eval", "test"
 /// A single value from an event file.
 ///
 /// Times are counted from 1970.
-pub struct Scalar {
+pub struct EventScalar {
     pub folder: PathBuf,
     /// The number of the scalar's file, and the time of the first event in that file.
     pub file: (usize, Duration),
@@ -41,14 +41,14 @@ pub struct Scalar {
 }
 
 /// Names the scalars of event files, and groups the scalars of each step into a [`MetricsLine`].
-pub struct Lines {
+pub struct ScalarGrouper {
     /// Empty if the spec has no objective.
     objective: String,
     /// The metrics that the spec names.
     wanted: BTreeSet<String>,
-    metrics: BTreeMap<String, Metric>,
-    steps: VecDeque<Step>,
-    counting: Counting,
+    metrics: BTreeMap<String, ScalarSeries>,
+    steps: VecDeque<PendingStep>,
+    counting: EpochNumbering,
     /// The last epoch that the program has written.
     written_epoch: Option<f64>,
     /// Whether the last value of the objective had an epoch at the same step.
@@ -57,11 +57,11 @@ pub struct Lines {
     counts_values: bool,
     /// The step and the epoch of the last value of the objective.
     last_value: Option<(Option<u64>, f64)>,
-    notes: Vec<Note>,
+    notes: Vec<ProgramNote>,
 }
 
 /// The source and the progress of a named metric.
-struct Metric {
+struct ScalarSeries {
     /// The folder and the tag that have this name.
     source: (PathBuf, String),
     /// The file, step and time of the last value.
@@ -69,7 +69,7 @@ struct Metric {
 }
 
 /// Scalars with the same step, which wait to become a line.
-struct Step {
+struct PendingStep {
     step: u64,
     values: Vec<(String, f64)>,
     epoch: Option<f64>,
@@ -80,7 +80,7 @@ struct Step {
     last_added: Instant,
 }
 
-impl Lines {
+impl ScalarGrouper {
     /// - `judged`: further metrics that the spec names.
     /// - `from`: the checkpoint from which the program continues.
     pub fn new(
@@ -88,7 +88,7 @@ impl Lines {
         judged: &BTreeSet<String>,
         first_epoch: FirstEpoch,
         from: Option<&Checkpoint>,
-    ) -> Lines {
+    ) -> ScalarGrouper {
         let mut wanted = judged.clone();
         wanted.insert(objective.to_owned());
         // A program may evaluate the checkpoint again. But if steps are epochs from 0, a step that equals the checkpoint's epoch
@@ -97,12 +97,12 @@ impl Lines {
             let is_next = first_epoch == FirstEpoch::Zero && from.step == from.epoch;
             (from.value.is_some() && !is_next).then_some(from.step)
         };
-        Lines {
+        ScalarGrouper {
             objective: objective.to_owned(),
             wanted,
             metrics: BTreeMap::new(),
             steps: VecDeque::new(),
-            counting: Counting::new(first_epoch),
+            counting: EpochNumbering::new(first_epoch),
             written_epoch: None,
             expects_epoch: false,
             counts_values: false,
@@ -111,7 +111,7 @@ impl Lines {
         }
     }
 
-    pub fn add(&mut self, scalar: Scalar, now: Instant) {
+    pub fn add(&mut self, scalar: EventScalar, now: Instant) {
         if EPOCH_TAGS.contains(&scalar.tag.as_str()) {
             if scalar.value.is_finite() && scalar.value >= 0.0 {
                 self.step_for(&scalar, now, |step| step.epoch.is_none())
@@ -126,7 +126,7 @@ impl Lines {
             return;
         }
         let is_objective = name == self.objective;
-        let is_free = |step: &Step| step.values.iter().all(|(known, _)| *known != name);
+        let is_free = |step: &PendingStep| step.values.iter().all(|(known, _)| *known != name);
         let step = self.step_for(&scalar, now, is_free);
         let mut folders = SPLITS[..2].iter();
         step.is_from_keras |=
@@ -155,14 +155,16 @@ impl Lines {
             }
             let line = self.line(step);
             let change = self.counting.take_change();
-            lines.extend(change.map(|from_zero| MetricsLine::from(Note::FromZero(from_zero))));
+            lines.extend(
+                change.map(|from_zero| MetricsLine::from(ProgramNote::FromZero(from_zero))),
+            );
             lines.push(line);
         }
         lines
     }
 
     /// The first of a scalar's possible names that no other folder has taken.
-    fn name(&mut self, Scalar { folder, tag, .. }: &Scalar) -> Option<String> {
+    fn name(&mut self, EventScalar { folder, tag, .. }: &EventScalar) -> Option<String> {
         let last = folder.file_name().unwrap_or_default().to_string_lossy();
         // `add_scalars(tag, {key: value})` writes to the folder TAG_KEY in PyTorch, and to TAG/KEY in tensorboardX.
         let is_below_tag = folder.parent().is_some_and(|parent| parent.ends_with(tag));
@@ -195,19 +197,19 @@ impl Lines {
                 names[0]
             );
             let topic = "ambiguous-scalar".to_owned();
-            self.notes.push(Note::Warning(topic, text));
+            self.notes.push(ProgramNote::Warning(topic, text));
         }
         if self.metrics.len() >= NAMES_MAX && !self.wanted.contains(&name) {
             return None;
         }
-        let metric = Metric { source, last: None };
+        let metric = ScalarSeries { source, last: None };
         self.metrics.insert(name.clone(), metric);
         Some(name)
     }
 
     /// Whether another process has already written this step, to a separate file in the same folder.
-    fn is_repeated(&mut self, name: &str, scalar: &Scalar) -> bool {
-        let Some(Metric { last, .. }) = self.metrics.get_mut(name) else {
+    fn is_repeated(&mut self, name: &str, scalar: &EventScalar) -> bool {
+        let Some(ScalarSeries { last, .. }) = self.metrics.get_mut(name) else {
             return false;
         };
         let (file, began) = scalar.file;
@@ -224,17 +226,17 @@ impl Lines {
     /// The waiting step that a scalar joins, or a new step.
     fn step_for(
         &mut self,
-        scalar: &Scalar,
+        scalar: &EventScalar,
         now: Instant,
-        is_free: impl Fn(&Step) -> bool,
-    ) -> &mut Step {
+        is_free: impl Fn(&PendingStep) -> bool,
+    ) -> &mut PendingStep {
         // A scalar never moves ahead of a value of the objective, so that the objective's values stay in order.
         let mut latest = self.steps.iter().enumerate().rev().take(OPEN_STEPS);
         let found = latest.find(|(_, step)| step.step == scalar.step || step.has_objective);
         let found = found.filter(|(_, step)| step.step == scalar.step && is_free(step));
         let index = found.map_or(self.steps.len(), |(index, _)| index);
         if index == self.steps.len() {
-            self.steps.push_back(Step {
+            self.steps.push_back(PendingStep {
                 step: scalar.step,
                 values: Vec::new(),
                 epoch: None,
@@ -248,7 +250,7 @@ impl Lines {
         &mut self.steps[index]
     }
 
-    fn line(&mut self, step: Step) -> MetricsLine {
+    fn line(&mut self, step: PendingStep) -> MetricsLine {
         if step
             .values
             .iter()

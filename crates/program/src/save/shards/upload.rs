@@ -15,8 +15,8 @@ use bonfire_runtime::protocol::frames::{BlobSocket, ExecutorMessage, UploadedFol
 use bonfire_runtime::protocol::spool::versions_below;
 use serde::{Deserialize, Serialize};
 
-use super::waiting::Waiting;
-use super::{LocalFiles, different_files, group_error};
+use super::waiting::CheckpointWriteQueue;
+use super::{LocalShardFiles, different_files, group_error};
 use crate::folder::BESIDE;
 
 /// Time between two rounds in which the workers tell each other their states.
@@ -28,7 +28,7 @@ const FAILED: f64 = -2.0;
 
 /// The digests of what one or more workers have uploaded for a shared checkpoint.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Uploaded {
+pub(super) struct UploadedShards {
     /// The chunks of the saved files, and of the files beside the checkpoint.
     pub saved: Vec<BlobRef>,
     pub beside: Vec<BlobRef>,
@@ -45,12 +45,12 @@ pub(super) struct Uploaded {
 pub(super) fn upload(
     group: &mut Group,
     socket: &BlobSocket,
-    files: &LocalFiles,
-    waiting: &Waiting,
+    files: &LocalShardFiles,
+    waiting: &CheckpointWriteQueue,
     mut tag: u64,
-) -> io::Result<io::Result<Uploaded>> {
-    let progress = Progress::default();
-    let upload = Upload {
+) -> io::Result<io::Result<UploadedShards>> {
+    let progress = UploadProgress::default();
+    let upload = ShardUploader {
         socket,
         progress: &progress,
         is_last: group.rank() + 1 == group.size(),
@@ -133,7 +133,7 @@ fn exchange_states(
     group: &mut Group,
     tag: u64,
     state: f64,
-    waiting: &Waiting,
+    waiting: &CheckpointWriteQueue,
 ) -> io::Result<Vec<f64>> {
     let mut message = vec![state, waiting.newest() as f64];
     if group.rank() == 0 {
@@ -154,9 +154,9 @@ fn not_saved() -> io::Error {
 }
 
 /// Joins what the workers have uploaded. `json`: one object for each worker.
-fn join(json: &[u8]) -> io::Result<Uploaded> {
-    let mut all = Uploaded::default();
-    for part in serde_json::Deserializer::from_slice(json).into_iter::<Uploaded>() {
+fn join(json: &[u8]) -> io::Result<UploadedShards> {
+    let mut all = UploadedShards::default();
+    for part in serde_json::Deserializer::from_slice(json).into_iter::<UploadedShards>() {
         let part = part?;
         all.saved.extend(part.saved);
         all.beside.extend(part.beside);
@@ -175,22 +175,22 @@ fn join(json: &[u8]) -> io::Result<Uploaded> {
 
 /// The state that the uploading thread shares with the thread that talks to the other workers.
 #[derive(Default)]
-struct Progress {
+struct UploadProgress {
     left_bytes: AtomicU64,
     /// Set if another worker has failed.
     is_cancelled: AtomicBool,
 }
 
 /// Uploads this worker's files of a shared checkpoint.
-struct Upload<'a> {
+struct ShardUploader<'a> {
     socket: &'a BlobSocket,
-    progress: &'a Progress,
+    progress: &'a UploadProgress,
     /// Whether this worker has the end of the archive.
     is_last: bool,
 }
 
-impl Upload<'_> {
-    fn folder(&self, folder: &Path) -> io::Result<Uploaded> {
+impl ShardUploader<'_> {
+    fn folder(&self, folder: &Path) -> io::Result<UploadedShards> {
         let bytes = versions_below(folder)
             .iter()
             .map(|(_, version)| version.1)
@@ -218,7 +218,7 @@ impl Upload<'_> {
                 .into_iter()
                 .map(|(name, blob)| (Path::new(BESIDE).join(name), blob)),
         );
-        Ok(Uploaded {
+        Ok(UploadedShards {
             saved: saved.chunks,
             beside: beside.chunks,
             files: saved.files,
@@ -226,7 +226,7 @@ impl Upload<'_> {
     }
 
     fn send(&self, folder: &Path) -> io::Result<UploadedFolder> {
-        let Progress {
+        let UploadProgress {
             left_bytes,
             is_cancelled,
         } = self.progress;

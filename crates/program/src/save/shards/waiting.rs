@@ -17,12 +17,12 @@ use bonfire_runtime::protocol::frames::ExecutorMessage;
 use bonfire_runtime::protocol::spool::note_saved;
 
 use super::super::checkpoint::{CheckpointPosition, PendingCheckpoint};
-use super::{LocalFiles, delete};
+use super::{LocalShardFiles, delete};
 use crate::folder::BESIDE;
 
 /// Identifies a checkpoint in the write queue.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Key {
+pub(super) enum QueuedCheckpointKey {
     /// Saved by the first process alone.
     Own(u64),
     /// Saved by all processes. All workers know the checkpoint by this number.
@@ -30,8 +30,8 @@ pub(super) enum Key {
 }
 
 /// A checkpoint that waits to be written.
-struct Entry {
-    key: Key,
+struct QueuedCheckpoint {
+    key: QueuedCheckpointKey,
     /// `None` on all workers but the first, and if the checkpoint is not kept.
     position: Option<CheckpointPosition>,
     /// Whether this checkpoint can replace other checkpoints.
@@ -42,10 +42,10 @@ struct Entry {
     copy: Option<PathBuf>,
 }
 
-/// The queued checkpoints and the counters, behind the lock of [`Waiting`].
+/// The queued checkpoints and the counters, behind the lock of [`CheckpointWriteQueue`].
 #[derive(Default)]
-struct Queue {
-    entries: Vec<Entry>,
+struct WriteQueueState {
+    entries: Vec<QueuedCheckpoint>,
     own_count: u64,
     /// The number of the newest shared checkpoint that is complete on this worker, and on all workers.
     newest: u64,
@@ -54,17 +54,17 @@ struct Queue {
 
 /// The queue of checkpoints that wait to be written. Drops superseded checkpoints. Cheap to clone; clones share the queue.
 #[derive(Clone)]
-pub(super) struct Waiting {
-    queue: Arc<Mutex<Queue>>,
+pub(super) struct CheckpointWriteQueue {
+    queue: Arc<Mutex<WriteQueueState>>,
     retention: Arc<Mutex<QueueRetention>>,
     has_other_workers: bool,
     pub spool: PathBuf,
     pub outbox: Outbox,
 }
 
-impl Waiting {
-    pub fn new(trial: &Trial<'_>, has_other_workers: bool) -> Waiting {
-        Waiting {
+impl CheckpointWriteQueue {
+    pub fn new(trial: &Trial<'_>, has_other_workers: bool) -> CheckpointWriteQueue {
+        CheckpointWriteQueue {
             queue: Arc::default(),
             retention: Arc::clone(&trial.retention),
             has_other_workers,
@@ -73,11 +73,16 @@ impl Waiting {
         }
     }
 
-    pub fn add_own(&self, path: &Path, copy: Option<PathBuf>, pending: &PendingCheckpoint) -> Key {
+    pub fn add_own(
+        &self,
+        path: &Path,
+        copy: Option<PathBuf>,
+        pending: &PendingCheckpoint,
+    ) -> QueuedCheckpointKey {
         let mut queue = self.lock();
         queue.own_count += 1;
-        let key = Key::Own(queue.own_count);
-        queue.entries.push(Entry {
+        let key = QueuedCheckpointKey::Own(queue.own_count);
+        queue.entries.push(QueuedCheckpoint {
             key,
             position: Some(pending.position()),
             is_complete: path.exists(),
@@ -85,15 +90,15 @@ impl Waiting {
             copy,
         });
         drop(queue);
-        self.drop_replaced(usize::MAX, |key| matches!(key, Key::Own(_)));
+        self.drop_replaced(usize::MAX, |key| matches!(key, QueuedCheckpointKey::Own(_)));
         key
     }
 
-    pub fn add_shared(&self, files: &LocalFiles) {
+    pub fn add_shared(&self, files: &LocalShardFiles) {
         let paths = fs::read_dir(&files.folder).into_iter().flatten().flatten();
         let paths = paths.map(|entry| entry.path());
-        let entry = Entry {
-            key: Key::Shared(files.checkpoint_number),
+        let entry = QueuedCheckpoint {
+            key: QueuedCheckpointKey::Shared(files.checkpoint_number),
             position: files.pending.as_ref().map(PendingCheckpoint::position),
             is_complete: files.is_complete,
             paths: paths.filter(|path| !path.ends_with(BESIDE)).collect(),
@@ -119,7 +124,7 @@ impl Waiting {
     }
 
     /// Calls `write` unless the checkpoint was dropped, and then deletes its copy.
-    pub fn write(&self, key: Key, write: impl FnOnce() -> io::Result<()>) {
+    pub fn write(&self, key: QueuedCheckpointKey, write: impl FnOnce() -> io::Result<()>) {
         let Some(entry) = self.take(|other| other == key).pop() else {
             return;
         };
@@ -146,20 +151,27 @@ impl Waiting {
     /// numbers.
     pub fn drop_shared(&self, count_max: usize) -> Vec<u64> {
         let newest = self.lock().newest_of_all;
-        let is_everywhere = |key| matches!(key, Key::Shared(number) if number <= newest);
+        let is_everywhere =
+            |key| matches!(key, QueuedCheckpointKey::Shared(number) if number <= newest);
         let dropped = self.drop_replaced(count_max, is_everywhere).into_iter();
         dropped
-            .map(|(Key::Own(number) | Key::Shared(number))| number)
+            .map(|(QueuedCheckpointKey::Own(number) | QueuedCheckpointKey::Shared(number))| number)
             .collect()
     }
 
     /// Applies what the workers have told each other.
     pub fn agree(&self, newest_of_all: u64, dropped: &[u64]) {
         self.lock().newest_of_all = newest_of_all;
-        self.drop_all(|key| matches!(key, Key::Shared(number) if dropped.contains(&number)));
+        self.drop_all(
+            |key| matches!(key, QueuedCheckpointKey::Shared(number) if dropped.contains(&number)),
+        );
     }
 
-    fn drop_replaced(&self, count_max: usize, is_candidate: impl Fn(Key) -> bool) -> Vec<Key> {
+    fn drop_replaced(
+        &self,
+        count_max: usize,
+        is_candidate: impl Fn(QueuedCheckpointKey) -> bool,
+    ) -> Vec<QueuedCheckpointKey> {
         let queue = self.lock();
         let entries = queue.entries.iter();
         let entries = entries.filter(|entry| entry.is_complete && is_candidate(entry.key));
@@ -174,20 +186,21 @@ impl Waiting {
                 .position
                 .is_none_or(|position| steps.contains(&position.step))
         });
-        let keys: Vec<Key> = replaced.map(|entry| entry.key).take(count_max).collect();
+        let keys: Vec<QueuedCheckpointKey> =
+            replaced.map(|entry| entry.key).take(count_max).collect();
         drop(queue);
         self.drop_all(|key| keys.contains(&key));
         keys
     }
 
-    fn drop_all(&self, is_selected: impl Fn(Key) -> bool) {
+    fn drop_all(&self, is_selected: impl Fn(QueuedCheckpointKey) -> bool) {
         for entry in self.take(is_selected) {
             self.note_saved_paths(&entry);
             entry.copy.iter().for_each(|copy| delete(copy));
         }
     }
 
-    fn note_saved_paths(&self, entry: &Entry) {
+    fn note_saved_paths(&self, entry: &QueuedCheckpoint) {
         for path in &entry.paths {
             note_saved(
                 &self.spool,
@@ -197,13 +210,13 @@ impl Waiting {
         }
     }
 
-    fn take(&self, is_selected: impl Fn(Key) -> bool) -> Vec<Entry> {
+    fn take(&self, is_selected: impl Fn(QueuedCheckpointKey) -> bool) -> Vec<QueuedCheckpoint> {
         let mut queue = self.lock();
         let taken = queue.entries.extract_if(.., |entry| is_selected(entry.key));
         taken.collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+    fn lock(&self) -> MutexGuard<'_, WriteQueueState> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

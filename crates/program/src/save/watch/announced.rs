@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::Watch;
-use super::listing::{Files, Listing, Stamp};
-use crate::report::hook::{Change, Fact, Record, Write, now};
+use super::WatcherThread;
+use super::listing::{CheckpointListing, FileFingerprint, FingerprintsByPath};
+use crate::report::hook::{AnnouncedWrite, FileChangeKind, HookEvent, HookRecord, now};
 
 /// The versions of files whose writes the hook has announced.
 #[derive(Default)]
-pub(super) struct Announced {
+pub(super) struct AnnouncedFileVersions {
     /// The last announcement of each file or folder, until its save is complete.
     times: BTreeMap<PathBuf, Duration>,
     /// All files at the last scan, and the announced versions among them.
-    seen: Files,
-    versions: Files,
+    seen: FingerprintsByPath,
+    versions: FingerprintsByPath,
 }
 
-impl Announced {
-    pub fn new(files: Files) -> Announced {
-        Announced {
+impl AnnouncedFileVersions {
+    pub fn new(files: FingerprintsByPath) -> AnnouncedFileVersions {
+        AnnouncedFileVersions {
             seen: files,
-            ..Announced::default()
+            ..AnnouncedFileVersions::default()
         }
     }
 
@@ -31,7 +31,7 @@ impl Announced {
     }
 
     /// Gives files the time of their announcement. The file system's time may have only whole seconds, and changes with each hard link.
-    pub fn set_times(&mut self, listing: &mut Listing) {
+    pub fn set_times(&mut self, listing: &mut CheckpointListing) {
         let earlier = std::mem::take(&mut self.versions);
         let seen = std::mem::replace(&mut self.seen, listing.files.clone());
         for (path, fingerprint) in &mut listing.files {
@@ -42,7 +42,7 @@ impl Announced {
                         .ancestors()
                         .filter_map(|above| self.times.get(above))
                         .max();
-                    time.map(|time| Stamp {
+                    time.map(|time| FileFingerprint {
                         changed: *time,
                         age: Duration::ZERO,
                         ..*fingerprint
@@ -57,16 +57,16 @@ impl Announced {
     }
 }
 
-impl Watch {
-    pub(super) fn add_record(&mut self, record: &Record) {
+impl WatcherThread {
+    pub(super) fn add_record(&mut self, record: &HookRecord) {
         self.progress.timeline.add_record(record);
         self.writes.add_record(record);
         match &record.fact {
-            Fact::Value {
+            HookEvent::Value {
                 number: Some(number),
                 ..
             } if record.author.process.0 == 0 => self.candidates.add_printed(*number, record.time),
-            Fact::Write(write) => {
+            HookEvent::Write(write) => {
                 if !self.is_polling {
                     self.add_write(write, record);
                 }
@@ -88,7 +88,7 @@ impl Watch {
         }
     }
 
-    fn add_write(&mut self, write: &Write, record: &Record) {
+    fn add_write(&mut self, write: &AnnouncedWrite, record: &HookRecord) {
         // A scan of a large folder before each write would be slow, and sizes only matter if a save may end here.
         if self
             .writes
@@ -115,7 +115,7 @@ impl Watch {
         if let Some(path) = write
             .path
             .clone()
-            .filter(|_| write.change != Change::Remove)
+            .filter(|_| write.change != FileChangeKind::Remove)
         {
             self.announced.times.insert(path, record.time);
         }

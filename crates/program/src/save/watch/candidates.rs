@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use bonfire_domain::search::Goal;
 
-use super::pairing::{Pair, Place};
-use super::timeline::Evaluation;
+use super::pairing::{CheckpointPairing, PairedPosition};
+use super::timeline::ReportedEvaluation;
 
 /// Number of checkpoints that are kept from before a value whose line may have been delayed. That covers delays of fewer saves.
 const BEFORE_LATE_VALUE: usize = 2;
 
 /// The checkpoints around the best value, which are kept in case a value was paired with the wrong save. `T` is a copy of a checkpoint.
-pub(super) struct Rivals<T> {
+pub(super) struct CheckpointCandidates<T> {
     goal: Goal,
     /// The best evaluation, and the latest evaluation, which a running mean may still replace.
-    best: Option<Evaluation>,
-    latest: Option<Evaluation>,
+    best: Option<ReportedEvaluation>,
+    latest: Option<ReportedEvaluation>,
     /// The best value that the hook has seen, and its time. A pipe may hold its line back until the end.
     best_printed: Option<(f64, Duration)>,
-    saves: Vec<Save<T>>,
+    saves: Vec<CandidateSave<T>>,
     evaluation_count: u64,
     save_count: u64,
     paired_save_count: u64,
@@ -27,7 +27,7 @@ pub(super) struct Rivals<T> {
 }
 
 /// A save that may hold the best weights.
-struct Save<T> {
+struct CandidateSave<T> {
     start: Duration,
     /// The time of the evaluation with which the save is paired.
     value_time: Option<Duration>,
@@ -35,9 +35,9 @@ struct Save<T> {
     copy: Option<T>,
 }
 
-impl<T> Rivals<T> {
-    pub fn new(goal: Goal) -> Rivals<T> {
-        Rivals {
+impl<T> CheckpointCandidates<T> {
+    pub fn new(goal: Goal) -> CheckpointCandidates<T> {
+        CheckpointCandidates {
             goal,
             best: None,
             latest: None,
@@ -59,7 +59,7 @@ impl<T> Rivals<T> {
         }
     }
 
-    pub fn add_evaluation(&mut self, evaluation: Evaluation) {
+    pub fn add_evaluation(&mut self, evaluation: ReportedEvaluation) {
         if !evaluation.is_repeat {
             self.update_best();
             self.evaluation_count += 1;
@@ -68,17 +68,22 @@ impl<T> Rivals<T> {
     }
 
     /// `keep` makes a copy of the checkpoint.
-    pub fn add_save(&mut self, start: Duration, pair: &Pair, keep: impl FnOnce() -> Option<T>) {
+    pub fn add_save(
+        &mut self,
+        start: Duration,
+        pair: &CheckpointPairing,
+        keep: impl FnOnce() -> Option<T>,
+    ) {
         let value_time = match pair.position {
-            Place::At(evaluation) => Some(evaluation.time),
-            Place::After(_) | Place::Start => None,
+            PairedPosition::At(evaluation) => Some(evaluation.time),
+            PairedPosition::After(_) | PairedPosition::Start => None,
         };
         self.save_count += 1;
         if value_time.is_some() {
             self.paired_save_count += 1;
         }
         self.has_assumed |= value_time.is_some() && pair.is_assumed;
-        self.saves.push(Save {
+        self.saves.push(CandidateSave {
             start,
             value_time,
             copy: pair.is_assumed.then(keep).flatten(),

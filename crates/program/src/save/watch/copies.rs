@@ -11,11 +11,11 @@ use std::time::SystemTime;
 
 use bonfire_runtime::machine::written::FileId;
 
-use super::listing::{Files, Listing, Stamp};
-use super::members::Others;
+use super::listing::{CheckpointListing, FileFingerprint, FingerprintsByPath};
+use super::members::OtherMembers;
 use super::ranks;
-use crate::folder::{BESIDE, Origin, link_file};
-use crate::report::hook::{Change, Write};
+use crate::folder::{BESIDE, CheckpointOrigin, link_file};
+use crate::report::hook::{AnnouncedWrite, FileChangeKind};
 
 /// How many matches with other names are saved with a checkpoint, as `best.pt` is with `last.pt` if the pattern is `*.pt`.
 const OTHER_NAMES_MAX: usize = 2;
@@ -25,22 +25,22 @@ const COMPARED_BYTES: u64 = 4096;
 const PARTS: &str = "ranks";
 
 /// A folder with copies of, or hard links to, the files of the newest checkpoint and the files that are saved with that checkpoint.
-pub(super) struct Copies {
+pub(super) struct CheckpointFileCopies {
     work: PathBuf,
     folder: PathBuf,
-    files: Files,
+    files: FingerprintsByPath,
     linked: BTreeSet<FileId>,
     /// Set once a linked file has changed unannounced.
     avoids_links: bool,
     processes: u32,
 }
 
-impl Copies {
-    pub fn new(work: PathBuf, folder: PathBuf, processes: u32) -> Copies {
-        Copies {
+impl CheckpointFileCopies {
+    pub fn new(work: PathBuf, folder: PathBuf, processes: u32) -> CheckpointFileCopies {
+        CheckpointFileCopies {
             work,
             folder,
-            files: Files::new(),
+            files: FingerprintsByPath::new(),
             linked: BTreeSet::new(),
             avoids_links: false,
             processes,
@@ -53,10 +53,10 @@ impl Copies {
     /// A file has been deleted meanwhile, or the disk is full.
     pub fn update(
         &mut self,
-        listing: &Listing,
+        listing: &CheckpointListing,
         checkpoint: &Path,
         best: &[&Path],
-        others: &Others,
+        others: &OtherMembers,
         may_link: impl Fn(&Path) -> bool,
     ) -> io::Result<()> {
         let mut chosen = listing.by_age();
@@ -76,7 +76,7 @@ impl Copies {
         let is_chosen = |path: &Path| chosen.iter().any(|chosen| path.starts_with(chosen));
         for (path, fingerprint) in self.files.clone() {
             if !is_chosen(&path) || listing.files.get(&path) != Some(&fingerprint) {
-                let kept = Stamp::of(&fs::metadata(self.folder.join(&path))?);
+                let kept = FileFingerprint::of(&fs::metadata(self.folder.join(&path))?);
                 self.avoids_links |=
                     kept.inode == fingerprint.inode && kept.version() != fingerprint.version();
                 // Writing into the old copy would change a checkpoint that links to the copy.
@@ -123,8 +123,8 @@ impl Copies {
     ///
     /// # Errors
     /// The disk is full.
-    pub fn release(&mut self, write: &Write) -> io::Result<Option<u64>> {
-        let file = matches!(write.change, Change::Replace | Change::Edit)
+    pub fn release(&mut self, write: &AnnouncedWrite) -> io::Result<Option<u64>> {
+        let file = matches!(write.change, FileChangeKind::Replace | FileChangeKind::Edit)
             .then(|| fs::metadata(&write.real).ok());
         let Some(file) = file
             .flatten()
@@ -133,22 +133,22 @@ impl Copies {
             return Ok(None);
         };
         let new = self.folder.with_extension("new");
-        if write.change == Change::Edit {
+        if write.change == FileChangeKind::Edit {
             fs::copy(&write.real, &new)?;
             File::open(&new)?.set_modified(file.modified()?)?;
         } else {
             File::create(&new)?.set_permissions(file.permissions())?;
         }
         fs::rename(new, &write.real)?;
-        Ok((write.change == Change::Edit).then_some(fs::metadata(&write.real)?.ino()))
+        Ok((write.change == FileChangeKind::Edit).then_some(fs::metadata(&write.real)?.ino()))
     }
 
-    pub fn files(&self) -> &Files {
+    pub fn files(&self) -> &FingerprintsByPath {
         &self.files
     }
 
     /// Whether a file seems to begin with its copy.
-    pub fn is_prefix(&self, path: &Path, others: &Others) -> bool {
+    pub fn is_prefix(&self, path: &Path, others: &OtherMembers) -> bool {
         let end = self
             .files
             .get(path)
@@ -173,7 +173,7 @@ impl Copies {
     /// The disk is full.
     pub fn arrange(
         &self,
-        origin: &Origin,
+        origin: &CheckpointOrigin,
         parts: &[PathBuf],
         folder: &Path,
     ) -> io::Result<PathBuf> {

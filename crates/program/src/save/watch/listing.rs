@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 const FILES_MAX: usize = 10_000;
 
 /// The fingerprints of files, by path in the working directory.
-pub(super) type Files = BTreeMap<PathBuf, Stamp>;
+pub(super) type FingerprintsByPath = BTreeMap<PathBuf, FileFingerprint>;
 
 /// Metadata that changes whenever the content of a file does. Times are counted from 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stamp {
+pub(super) struct FileFingerprint {
     pub inode: u64,
     pub bytes: u64,
     pub modified: Duration,
@@ -32,13 +32,13 @@ pub(super) struct Stamp {
 
 /// The result of one scan: the files and folders that match the patterns of `checkpoint.files`.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Listing {
+pub(super) struct CheckpointListing {
     /// The files and folders that match the first pattern.
     pub checkpoints: BTreeSet<PathBuf>,
     /// The files and folders that match the other patterns.
     pub others: BTreeSet<PathBuf>,
     /// All matching files, and all files in matching folders.
-    pub files: Files,
+    pub files: FingerprintsByPath,
     /// Whether one of the other patterns matches nothing.
     #[serde(default)]
     pub lacks_further: bool,
@@ -47,18 +47,18 @@ pub(super) struct Listing {
     pub has_open_file: bool,
 }
 
-impl Stamp {
+impl FileFingerprint {
     /// The fields that a new link or a rename does not change.
     pub fn version(&self) -> (u64, u64, Duration) {
         (self.inode, self.bytes, self.modified)
     }
 
     /// The fingerprint of a file on NFS that is being written.
-    fn preliminary(path: &Path) -> Option<Stamp> {
+    fn preliminary(path: &Path) -> Option<FileFingerprint> {
         let file = written::cached(path)?;
         let [modified, changed] = [file.stx_mtime, file.stx_ctime]
             .map(|time| Duration::new(time.tv_sec.max(0) as u64, time.tv_nsec));
-        Some(Stamp {
+        Some(FileFingerprint {
             inode: file.stx_ino,
             bytes: file.stx_size,
             modified,
@@ -67,14 +67,14 @@ impl Stamp {
         })
     }
 
-    pub fn of(file: &Metadata) -> Stamp {
+    pub fn of(file: &Metadata) -> FileFingerprint {
         let time = |seconds: i64, nanoseconds: i64| {
             Duration::new(seconds.max(0) as u64, nanoseconds as u32)
         };
         let changed = time(file.ctime(), file.ctime_nsec());
         let created = file.created().ok();
         let created = created.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-        Stamp {
+        FileFingerprint {
             inode: file.ino(),
             bytes: file.len(),
             modified: time(file.mtime(), file.mtime_nsec()),
@@ -84,24 +84,24 @@ impl Stamp {
     }
 }
 
-impl Listing {
+impl CheckpointListing {
     /// # Errors
     /// Too many files match.
-    pub fn read(work: &Path, patterns: &[String]) -> io::Result<Listing> {
-        Listing::read_beside(work, patterns, &BTreeSet::new())
+    pub fn read(work: &Path, patterns: &[String]) -> io::Result<CheckpointListing> {
+        CheckpointListing::read_beside(work, patterns, &BTreeSet::new())
     }
 
-    /// Like [`Listing::read`], but does not slow down the writes of the processes in `writers`.
+    /// Like [`CheckpointListing::read`], but does not slow down the writes of the processes in `writers`.
     pub fn read_beside(
         work: &Path,
         patterns: &[String],
         writers: &BTreeSet<u32>,
-    ) -> io::Result<Listing> {
+    ) -> io::Result<CheckpointListing> {
         let writers = writers
             .iter()
             .filter(|_| machine::is_on(work, &[machine::NFS]));
         let open: BTreeSet<FileId> = writers.flat_map(|pid| written::by_process(*pid)).collect();
-        let mut listing = Listing::default();
+        let mut listing = CheckpointListing::default();
         // The program may save meanwhile. With the checkpoints last, a file such as `latest` is never listed without its checkpoint.
         for (i, pattern) in patterns.iter().enumerate().rev() {
             let mut found = BTreeSet::new();
@@ -125,7 +125,7 @@ impl Listing {
     }
 
     /// The checkpoint with the latest change since `earlier`.
-    pub fn newest_changed(&self, earlier: &Files) -> Option<&Path> {
+    pub fn newest_changed(&self, earlier: &FingerprintsByPath) -> Option<&Path> {
         let changed = self
             .files
             .iter()
@@ -137,13 +137,13 @@ impl Listing {
     }
 
     /// Whether any file is new or was written since `earlier`.
-    pub fn has_changed(&self, earlier: &Files) -> bool {
+    pub fn has_changed(&self, earlier: &FingerprintsByPath) -> bool {
         let mut files = self.files.iter();
         files.any(|(path, fingerprint)| earlier.get(path) != Some(fingerprint))
     }
 
     /// The checkpoints with any change since `earlier`.
-    pub fn all_changed(&self, earlier: &Files) -> BTreeSet<&Path> {
+    pub fn all_changed(&self, earlier: &FingerprintsByPath) -> BTreeSet<&Path> {
         let files = self.files.iter();
         let changed = files.filter(|(path, fingerprint)| earlier.get(*path) != Some(*fingerprint));
         changed
@@ -260,7 +260,7 @@ fn add_files(
     root: &Path,
     path: &Path,
     open: &BTreeSet<FileId>,
-    listing: &mut Listing,
+    listing: &mut CheckpointListing,
 ) -> io::Result<()> {
     let is_open =
         |path: &Path| !open.is_empty() && written::id(path).is_some_and(|id| open.contains(&id));
@@ -277,13 +277,13 @@ fn add_files(
     for path in entries.map(ignore::DirEntry::into_path).chain(alone) {
         let fingerprint = if is_open(&path) {
             listing.has_open_file = true;
-            Stamp::preliminary(&path)
+            FileFingerprint::preliminary(&path)
         } else {
             fs::metadata(&path)
                 .ok()
                 .filter(Metadata::is_file)
                 .as_ref()
-                .map(Stamp::of)
+                .map(FileFingerprint::of)
         };
         if let (Some(fingerprint), Ok(path)) = (fingerprint, path.strip_prefix(root)) {
             listing.files.insert(path.to_owned(), fingerprint);
@@ -309,7 +309,7 @@ mod tests {
             fs::create_dir_all(work.join(name).parent().unwrap()).unwrap();
             fs::write(work.join(name), "weights").unwrap();
         }
-        let read = |pattern: &str| Listing::read(work, &[pattern.to_owned()]).unwrap();
+        let read = |pattern: &str| CheckpointListing::read(work, &[pattern.to_owned()]).unwrap();
         for (pattern, expected) in [
             ("*.pt", &["a.pt"][..]),
             ("**/*.pt", &["a.pt", "out/deep/d.pt"]),
@@ -345,7 +345,7 @@ mod tests {
                 }
             });
             while !program.is_finished() {
-                let listing = Listing::read(work, &patterns).unwrap();
+                let listing = CheckpointListing::read(work, &patterns).unwrap();
                 let number = listing.files[Path::new("latest")].bytes;
                 let named = PathBuf::from(format!("c-{number}"));
                 assert!(number == 0 || listing.checkpoints.contains(&named));

@@ -15,19 +15,19 @@ use bonfire_runtime::protocol::spool::{note_checkpoint, note_saved, note_source}
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::listing::{Files, Listing, Stamp};
+use super::listing::{CheckpointListing, FileFingerprint, FingerprintsByPath};
 use super::{processes, start_hook};
-use crate::folder::Folder;
-use crate::report::hook::{Hook, Record, now};
+use crate::folder::AttemptFolder;
+use crate::report::hook::{HookRecord, PythonHook, now};
 use crate::team::link::{decode, encode};
-use crate::team::{Handle, Service};
+use crate::team::{QuestionHandler, TeamHandle};
 
 /// Maximum number of bytes of a file in one answer.
 const PIECE_BYTES: u64 = 4 << 20;
 
 /// A request of the first member to the other members. Each answer is a `Result` with the text of an error.
 #[derive(Serialize, Deserialize)]
-enum Question {
+enum MemberFileRequest {
     /// Which files has the member written? `None` if nothing has changed since the last answer, else the listing and the member's time.
     ///
     /// A flag follows the question. If the flag is set, the hook's earlier records have been handled, and new records follow the answer.
@@ -36,7 +36,7 @@ enum Question {
     /// Does a process of the member have a matching file open for writing?
     Writers,
     /// These files are in a checkpoint, so they need not become artifacts, too.
-    Saved(Files),
+    Saved(FingerprintsByPath),
     /// Does this member still have the file? The bytes follow the answer.
     Read {
         rank: usize,
@@ -46,7 +46,7 @@ enum Question {
     },
 }
 
-/// Runs on the other members, instead of a [`Watcher`](super::Watcher). Must be called before the program starts.
+/// Runs on the other members, instead of a [`Watcher`](super::CheckpointWatcher). Must be called before the program starts.
 ///
 /// - `owns_folder`: whether this is the first member that has its working directory.
 ///
@@ -55,19 +55,19 @@ enum Question {
 pub fn serve(
     trial: &Trial<'_>,
     program: &Program,
-    folder: &Folder,
+    folder: &AttemptFolder,
     owns_folder: bool,
     is_detached: bool,
-) -> io::Result<Service> {
+) -> io::Result<QuestionHandler> {
     let patterns = program.checkpoint_files.clone();
     let spool = trial.begin.spool.clone();
-    let restored = owns_folder.then(|| Listing::read(&folder.work, &patterns));
+    let restored = owns_folder.then(|| CheckpointListing::read(&folder.work, &patterns));
     let (sender, records) = channel();
     // Fails only after the first member has left. The script then goes on.
     let hook = start_hook(trial, program, &folder.work, &[], move |record| {
         drop(sender.send(record))
     });
-    let member = Member {
+    let member = MemberFileServer {
         hook: hook.map(|hook| (hook, records)),
         sent: Vec::new(),
         rank: trial.id().attempt.member().into(),
@@ -76,7 +76,7 @@ pub fn serve(
         restored: restored.transpose()?.map(|listing| listing.files),
         patterns,
         processes: Box::new(move || processes(&spool, is_detached)),
-        listed: Files::new(),
+        listed: FingerprintsByPath::new(),
         noted: BTreeSet::new(),
         writers: BTreeSet::new(),
         has_listed_open_file: false,
@@ -85,19 +85,19 @@ pub fn serve(
 }
 
 /// Runs on each member but the first, and answers the first member's questions about checkpoint files and hook records.
-struct Member {
-    hook: Option<(Hook, Receiver<Record>)>,
+struct MemberFileServer {
+    hook: Option<(PythonHook, Receiver<HookRecord>)>,
     /// The records that the first member is handling.
-    sent: Vec<Record>,
+    sent: Vec<HookRecord>,
     rank: usize,
     spool: PathBuf,
     work: PathBuf,
     patterns: Vec<String>,
     /// The files before the program started. `None` if another member lists this folder.
-    restored: Option<Files>,
+    restored: Option<FingerprintsByPath>,
     processes: Box<dyn Fn() -> Vec<u32> + Send>,
     /// The files of the last answer.
-    listed: Files,
+    listed: FingerprintsByPath,
     /// The checkpoints whose names are noted.
     noted: BTreeSet<PathBuf>,
     /// The processes that were last seen writing.
@@ -105,23 +105,23 @@ struct Member {
     has_listed_open_file: bool,
 }
 
-impl Member {
-    fn serve(mut self) -> Service {
+impl MemberFileServer {
+    fn serve(mut self) -> QuestionHandler {
         fn answer(result: io::Result<impl Serialize>) -> io::Result<Vec<u8>> {
             encode(&result.map_err(|error| error.to_string()))
         }
         Box::new(move |question| match decode(question)?.0 {
-            Question::List => Ok([
+            MemberFileRequest::List => Ok([
                 answer(self.list())?,
-                self.records(decode::<Question>(question)?.1)?,
+                self.records(decode::<MemberFileRequest>(question)?.1)?,
             ]
             .concat()),
-            Question::Writers => answer(self.has_writers()),
-            Question::Saved(files) => {
+            MemberFileRequest::Writers => answer(self.has_writers()),
+            MemberFileRequest::Saved(files) => {
                 self.note_saved(&files);
                 answer(Ok(true))
             }
-            Question::Read {
+            MemberFileRequest::Read {
                 rank,
                 path,
                 offset,
@@ -133,7 +133,7 @@ impl Member {
                     Err(error) => answer(Err::<bool, _>(error)),
                 }
             }
-            Question::Read { .. } => answer(Ok(false)),
+            MemberFileRequest::Read { .. } => answer(Ok(false)),
         })
     }
 
@@ -146,11 +146,12 @@ impl Member {
         encode(&(&self.sent, now()))
     }
 
-    fn list(&mut self) -> io::Result<Option<(Listing, Duration)>> {
+    fn list(&mut self) -> io::Result<Option<(CheckpointListing, Duration)>> {
         let Some(restored) = &self.restored else {
             return Ok(None);
         };
-        let mut listing = Listing::read_beside(&self.work, &self.patterns, &self.writers)?;
+        let mut listing =
+            CheckpointListing::read_beside(&self.work, &self.patterns, &self.writers)?;
         self.has_listed_open_file = listing.has_open_file;
         let files = &mut listing.files;
         files.retain(|path, fingerprint| restored.get(path) != Some(&*fingerprint));
@@ -176,11 +177,11 @@ impl Member {
         Ok(Some((listing, now())))
     }
 
-    fn note_saved(&self, files: &Files) {
+    fn note_saved(&self, files: &FingerprintsByPath) {
         for (path, saved) in files.iter().filter(|_| self.restored.is_some()) {
             let path = self.work.join(path);
             let file = std::fs::metadata(&path);
-            if file.is_ok_and(|file| Stamp::of(&file).version() == saved.version()) {
+            if file.is_ok_and(|file| FileFingerprint::of(&file).version() == saved.version()) {
                 note_source(&self.spool, &path);
                 note_saved(&self.spool, &path, None);
             }
@@ -188,7 +189,7 @@ impl Member {
     }
 
     fn has_writers(&mut self) -> io::Result<bool> {
-        let listing = Listing::read_beside(&self.work, &self.patterns, &self.writers)?;
+        let listing = CheckpointListing::read_beside(&self.work, &self.patterns, &self.writers)?;
         self.writers = listing
             .writers(&self.work, (self.processes)())
             .into_iter()
@@ -199,28 +200,28 @@ impl Member {
 
 /// The first member's view of the other members: lists and reads the checkpoint files that they write.
 #[derive(Default)]
-pub(super) struct Others {
+pub(super) struct OtherMembers {
     /// `None` if there are no other members.
-    team: Option<Handle>,
+    team: Option<TeamHandle>,
     /// The files of the first member before the program started.
-    restored: Files,
+    restored: FingerprintsByPath,
     /// By rank: what each member has written, and for each file the time of its change by this machine's clock.
-    written: BTreeMap<usize, (Listing, BTreeMap<PathBuf, Duration>)>,
+    written: BTreeMap<usize, (CheckpointListing, BTreeMap<PathBuf, Duration>)>,
     /// For each path the lowest rank that has ever written the path. Only that rank's version counts, even after the rank deletes the file.
     owners: BTreeMap<PathBuf, usize>,
 }
 
-impl Others {
-    pub fn new(team: Option<Handle>, restored: Files) -> Others {
-        Others {
+impl OtherMembers {
+    pub fn new(team: Option<TeamHandle>, restored: FingerprintsByPath) -> OtherMembers {
+        OtherMembers {
             team,
             restored,
-            ..Others::default()
+            ..OtherMembers::default()
         }
     }
 
     /// Adds the other members' files to the first member's listing. Returns whether a file now comes from a lower rank than before.
-    pub fn add_files(&mut self, all: &mut Listing) -> io::Result<bool> {
+    pub fn add_files(&mut self, all: &mut CheckpointListing) -> io::Result<bool> {
         if self.team.is_none() {
             return Ok(false);
         }
@@ -244,7 +245,7 @@ impl Others {
                 let changed = times.get(path).copied().unwrap_or(fingerprint.changed);
                 all.files.insert(
                     path.clone(),
-                    Stamp {
+                    FileFingerprint {
                         changed,
                         ..*fingerprint
                     },
@@ -263,16 +264,16 @@ impl Others {
     /// Fetches the listings. After a member has left, its last answer stays, so that a checkpoint that is already copied can still count.
     ///
     /// - `records`: gets the new records of the members' hooks. The scripts that wait for earlier records go on.
-    pub fn refresh(&mut self, mut records: Option<&mut Vec<Record>>) -> io::Result<()> {
-        let Some(answers) = self.ask(&(Question::List, records.is_some()))? else {
+    pub fn refresh(&mut self, mut records: Option<&mut Vec<HookRecord>>) -> io::Result<()> {
+        let Some(answers) = self.ask(&(MemberFileRequest::List, records.is_some()))? else {
             return Ok(());
         };
         // An answer is not repeated, so the error of one member must not hide the answers of the other members.
         let mut result = Ok(());
         for (rank, answer) in (1..).zip(answers) {
-            let rest = decode::<Result<Option<(Listing, Duration)>, String>>(&answer)?.1;
+            let rest = decode::<Result<Option<(CheckpointListing, Duration)>, String>>(&answer)?.1;
             if let (Some(records), Ok(((new, remote_time), _))) =
-                (&mut records, decode::<(Vec<Record>, Duration)>(rest))
+                (&mut records, decode::<(Vec<HookRecord>, Duration)>(rest))
             {
                 let local_time = now();
                 records.extend(new.into_iter().map(|mut record| {
@@ -283,10 +284,10 @@ impl Others {
                     record
                 }));
             }
-            match read_answer::<Option<(Listing, Duration)>>(rank, &answer) {
+            match read_answer::<Option<(CheckpointListing, Duration)>>(rank, &answer) {
                 Ok((Some((listing, remote_time)), _)) => {
                     let (old, old_times) = self.written.remove(&rank).unwrap_or_default();
-                    let time = |(path, fingerprint): (&PathBuf, &Stamp)| {
+                    let time = |(path, fingerprint): (&PathBuf, &FileFingerprint)| {
                         // Not the whole fingerprint: a file that is being emptied has its old time, which must not look like a new time.
                         let is_same =
                             old.files.get(path).map(|old| old.changed) == Some(fingerprint.changed);
@@ -306,16 +307,16 @@ impl Others {
 
     /// Whether a member has failed, and so may not have written its part.
     pub fn misses_member(&self) -> bool {
-        self.team.as_ref().is_some_and(Handle::misses_member)
+        self.team.as_ref().is_some_and(TeamHandle::misses_member)
     }
 
     /// Whether the program of the first member has ended with exit code 0, while other members may still run.
     pub fn has_first_ended_well(&self) -> bool {
-        self.team.as_ref().is_some_and(Handle::has_ended_well)
+        self.team.as_ref().is_some_and(TeamHandle::has_ended_well)
     }
 
     pub fn has_signal(&self) -> bool {
-        self.team.as_ref().is_some_and(Handle::has_signal)
+        self.team.as_ref().is_some_and(TeamHandle::has_signal)
     }
 
     /// Whether a process of another member has a matching file open for writing.
@@ -323,7 +324,7 @@ impl Others {
     /// # Errors
     /// A member has left, and checkpoints need files from other folders.
     pub fn has_writers(&self) -> io::Result<bool> {
-        let answers = match self.ask(&Question::Writers)? {
+        let answers = match self.ask(&MemberFileRequest::Writers)? {
             None if self.owners.values().any(|rank| *rank > 0) => return Err(member_left_error()),
             answers => answers.unwrap_or_default(),
         };
@@ -333,13 +334,13 @@ impl Others {
     }
 
     /// Must be called with the files of each complete checkpoint. Only the files in `parts` can be exported from the checkpoint.
-    pub fn report_saved(&self, files: &Files, parts: &[PathBuf]) {
+    pub fn report_saved(&self, files: &FingerprintsByPath, parts: &[PathBuf]) {
         let mut remote = files.clone();
         let is_exported = |path: &Path| parts.iter().any(|part| path.starts_with(part));
         remote.retain(|path, _| self.owner(path).is_some() && is_exported(path));
         if !remote.is_empty() {
             // If the request fails, the members keep these files like any other files.
-            let _ = self.ask(&Question::Saved(remote));
+            let _ = self.ask(&MemberFileRequest::Saved(remote));
         }
     }
 
@@ -353,7 +354,7 @@ impl Others {
         let Some(rank) = self.owner(path) else {
             return read(&work.join(path), offset, bytes);
         };
-        let question = Question::Read {
+        let question = MemberFileRequest::Read {
             rank,
             path: path.to_owned(),
             offset,
@@ -418,16 +419,20 @@ mod tests {
         let path = work.path().join("a.pt");
         let patterns = vec!["a.pt".to_owned()];
         std::fs::write(&path, "restored").unwrap();
-        let mut member = Member {
+        let mut member = MemberFileServer {
             hook: None,
             sent: Vec::new(),
             rank: 1,
             spool: work.path().to_owned(),
             work: work.path().to_owned(),
-            restored: Some(Listing::read(work.path(), &patterns).unwrap().files),
+            restored: Some(
+                CheckpointListing::read(work.path(), &patterns)
+                    .unwrap()
+                    .files,
+            ),
             patterns,
             processes: Box::new(Vec::new),
-            listed: Files::new(),
+            listed: FingerprintsByPath::new(),
             noted: BTreeSet::new(),
             writers: BTreeSet::new(),
             has_listed_open_file: false,

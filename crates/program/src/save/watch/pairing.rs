@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::timeline::{DELAY_MAX, Evaluation, Moment, Timeline};
+use super::timeline::{DELAY_MAX, ReportedEvaluation, SaveTiming, TrainingTimeline};
 
 /// A program that has saved before it reported is taken to keep that order, unless a validation would last this many epochs.
 const VALIDATION_FACTOR: u32 = 5;
@@ -21,8 +21,8 @@ const LINE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Where a checkpoint is in the training.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Place {
-    At(Evaluation),
+pub enum PairedPosition {
+    At(ReportedEvaluation),
     /// Somewhere after the evaluation of this step, or before the first evaluation.
     After(Option<u64>),
     /// Before the program has trained.
@@ -31,8 +31,8 @@ pub enum Place {
 
 /// The result of pairing a save with the evaluations: the checkpoint's position, and whether that position is certain.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Pair {
-    pub position: Place,
+pub(super) struct CheckpointPairing {
+    pub position: PairedPosition,
     /// Whether the checkpoint may also belong to another evaluation.
     pub is_assumed: bool,
 }
@@ -42,12 +42,12 @@ pub(super) struct Pair {
 /// - `next`: the following save, if it has begun.
 /// - `now`: `Duration::MAX` after the program's end.
 pub(super) fn pair(
-    timeline: &Timeline,
-    save: Moment,
-    next: Option<Moment>,
+    timeline: &TrainingTimeline,
+    save: SaveTiming,
+    next: Option<SaveTiming>,
     now: Duration,
-) -> Option<Pair> {
-    let context = Case {
+) -> Option<CheckpointPairing> {
+    let context = PairingContext {
         timeline,
         save,
         next,
@@ -76,27 +76,31 @@ pub(super) fn pair(
 }
 
 /// One save that needs a position, and the surrounding events that decide the position.
-struct Case<'a> {
-    timeline: &'a Timeline,
-    save: Moment,
-    next: Option<Moment>,
-    /// See [`Timeline::horizon`].
+struct PairingContext<'a> {
+    timeline: &'a TrainingTimeline,
+    save: SaveTiming,
+    next: Option<SaveTiming>,
+    /// See [`TrainingTimeline::horizon`].
     horizon: Duration,
     /// The last evaluation up to the start of the save.
-    before: Option<&'a Evaluation>,
+    before: Option<&'a ReportedEvaluation>,
 }
 
-impl<'a> Case<'a> {
-    fn pair_with(&self, paired: Option<&Evaluation>, is_assumed: bool) -> Pair {
+impl<'a> PairingContext<'a> {
+    fn pair_with(
+        &self,
+        paired: Option<&ReportedEvaluation>,
+        is_assumed: bool,
+    ) -> CheckpointPairing {
         let paired = paired.or(self.before.filter(|_| !self.timeline.has_objective));
-        let after = Place::After(self.before.map(|value| value.position.step));
-        Pair {
-            position: paired.map_or(after, |paired| Place::At(*paired)),
+        let after = PairedPosition::After(self.before.map(|value| value.position.step));
+        CheckpointPairing {
+            position: paired.map_or(after, |paired| PairedPosition::At(*paired)),
             is_assumed,
         }
     }
 
-    fn is_taken(&self, value: &Evaluation) -> bool {
+    fn is_taken(&self, value: &ReportedEvaluation) -> bool {
         self.timeline
             .last_pair
             .is_some_and(|(_, paired)| paired.time >= value.time)
@@ -120,7 +124,7 @@ impl<'a> Case<'a> {
             })
     }
 
-    fn by_steps(&self, steps: u64, site: i64) -> Option<Pair> {
+    fn by_steps(&self, steps: u64, site: i64) -> Option<CheckpointPairing> {
         let timeline = self.timeline;
         let start = self.save.start;
         let next_step = timeline.time_of_step(steps + 1);
@@ -131,7 +135,7 @@ impl<'a> Case<'a> {
         }
         let mut values = timeline.values_after(steps);
         values.retain(|value| timeline.has_objective || value.value.is_some());
-        let span = |value: &Evaluation| (value.time.min(start), value.time.max(start));
+        let span = |value: &ReportedEvaluation| (value.time.min(start), value.time.max(start));
         // New code after the last step may save other weights than were evaluated, such as the best ones.
         if next_step.is_none()
             && !timeline.loop_sites.contains(&site)
@@ -140,7 +144,8 @@ impl<'a> Case<'a> {
             values.retain(|value| !timeline.loads.has_any(span(value).0, span(value).1));
         }
         // A new optimiser separates a save from a value, unless no value would be left: then the optimiser has trained a probe.
-        let is_near = |value: &&Evaluation| !timeline.asides.has_any(span(value).0, span(value).1);
+        let is_near =
+            |value: &&ReportedEvaluation| !timeline.asides.has_any(span(value).0, span(value).1);
         let is_assumed = !values.is_empty() && !values.iter().any(is_near);
         values.retain(|value| is_assumed || is_near(value));
         // Of two saves without a step between them, the first has the weights as they were trained.
@@ -170,8 +175,8 @@ impl<'a> Case<'a> {
         }
         Some(match values[..count].last() {
             Some(paired) => self.pair_with(Some(paired), is_assumed),
-            None if steps == 0 => Pair {
-                position: Place::Start,
+            None if steps == 0 => CheckpointPairing {
+                position: PairedPosition::Start,
                 is_assumed: false,
             },
             // Until a pair is known, steps may always separate this program's saves from its values.
@@ -182,16 +187,16 @@ impl<'a> Case<'a> {
         })
     }
 
-    fn assume(&self) -> Option<Pair> {
+    fn assume(&self) -> Option<CheckpointPairing> {
         let timeline = self.timeline;
-        let Moment { start, end, .. } = self.save;
+        let SaveTiming { start, end, .. } = self.save;
         let is_split = |after, until| {
             timeline.headings.has_any(after, until) || timeline.asides.has_any(after, until)
         };
         let last_time = self.before.map_or(timeline.started, |value| value.time);
         let gap = start.saturating_sub(last_time);
         let has_trained = gap > DELAY_MAX && is_split(last_time, start);
-        let is_before_previous = |value: &Evaluation| {
+        let is_before_previous = |value: &ReportedEvaluation| {
             timeline
                 .previous
                 .is_some_and(|save| save.start > value.time)
@@ -282,13 +287,17 @@ impl<'a> Case<'a> {
             && !has_trained
             && (trains_on || after.is_some() || gap < wait)
         {
-            pair.position = Place::Start;
+            pair.position = PairedPosition::Start;
         }
         Some(pair)
     }
 
     /// The last value of a running mean that begins with `first`. `None` while a further value may come before `limit`.
-    fn last_of_mean(&self, first: &'a Evaluation, limit: Duration) -> Option<&'a Evaluation> {
+    fn last_of_mean(
+        &self,
+        first: &'a ReportedEvaluation,
+        limit: Duration,
+    ) -> Option<&'a ReportedEvaluation> {
         let values = &self.timeline.values;
         let index = values.iter().position(|value| std::ptr::eq(value, first))?;
         let mut repeats = values

@@ -16,15 +16,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use self::delays::LATE_FILE_MAX;
-use self::extra_files::Further;
-use self::pairs::Ended;
-use self::save::{CopyState, Save};
-use self::sizes::{Sizes, look_finished, sizes};
-use super::listing::{Files, Listing};
+use self::extra_files::ExtraFileDelays;
+use self::pairs::EndedSave;
+use self::save::{PendingSave, SaveCopyState};
+use self::sizes::{SaveFileSizes, look_finished, sizes};
+use super::listing::{CheckpointListing, FingerprintsByPath};
 use super::pairing::pair;
-use super::ranks::{self, Ranks};
-use super::timeline::{Evaluation, Moment, Timeline};
-use super::writes::Told;
+use super::ranks::{self, RankEvidence};
+use super::timeline::{ReportedEvaluation, SaveTiming, TrainingTimeline};
+use super::writes::AnnouncedSaveStatus;
 
 /// A checkpoint that looks finished is complete if nothing has changed for this long.
 const QUIET: Duration = Duration::from_secs(5);
@@ -36,29 +36,29 @@ const REWRITE_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// A save that has just been found complete. The last copy of the files holds the checkpoint.
 #[derive(Debug, PartialEq)]
-pub(super) struct Complete {
+pub(super) struct CompletedSave {
     pub path: PathBuf,
-    pub timing: Moment,
+    pub timing: SaveTiming,
 }
 
 /// Follows the saves of a program from scan to scan, and decides when each save is complete. All times are counted from 1970.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct SaveTracker {
     /// The files after the last save.
-    before: Files,
-    current: Files,
+    before: FingerprintsByPath,
+    current: FingerprintsByPath,
     last_scan: Duration,
-    save: Option<Save>,
-    last_sizes: Option<Sizes>,
+    save: Option<PendingSave>,
+    last_sizes: Option<SaveFileSizes>,
     /// When the last complete save began and ended.
     last_times: Option<Range<Duration>>,
     is_hurried: bool,
-    pub timeline: Timeline,
+    pub timeline: TrainingTimeline,
     /// Set while the hook announces the writes of the pending save. No change of the files ends that save.
-    pub announced_save: Option<Told>,
+    pub announced_save: Option<AnnouncedSaveStatus>,
     /// The ended saves whose position in the training is not known yet.
-    ended: VecDeque<Ended>,
-    extra_files: Further,
+    ended: VecDeque<EndedSave>,
+    extra_files: ExtraFileDelays,
     /// Whether a pattern of extra files matches nothing.
     lacks_further: bool,
     /// For the last checkpoint with a value: the time from the save to the value. `None` if the value came first.
@@ -74,25 +74,26 @@ pub(super) struct Progress {
     last_parts: Vec<PathBuf>,
 }
 
-impl Progress {
+impl SaveTracker {
     /// - `files`: the files that exist before the program starts.
     /// - `restored`: the checkpoint from which the program continues, and all its parts.
     pub fn new(
-        files: Files,
+        files: FingerprintsByPath,
         restored: Option<(&Path, &[PathBuf])>,
-        timeline: Timeline,
-    ) -> Progress {
-        Progress {
-            last_sizes: restored.map(|(path, parts)| sizes(&Files::new(), &files, path, parts)),
+        timeline: TrainingTimeline,
+    ) -> SaveTracker {
+        SaveTracker {
+            last_sizes: restored
+                .map(|(path, parts)| sizes(&FingerprintsByPath::new(), &files, path, parts)),
             before: files.clone(),
             current: files,
             timeline,
-            ..Progress::default()
+            ..SaveTracker::default()
         }
     }
 
-    pub fn with_processes(self, processes: u32) -> Progress {
-        Progress { processes, ..self }
+    pub fn with_processes(self, processes: u32) -> SaveTracker {
+        SaveTracker { processes, ..self }
     }
 
     /// Must be called when there is an order to end the program.
@@ -120,12 +121,12 @@ impl Progress {
     /// Marks the copy as missing, for example because a file came from the wrong process.
     pub fn discard_copy(&mut self) {
         if let Some(save) = &mut self.save {
-            save.copy = CopyState::Missing;
+            save.copy = SaveCopyState::Missing;
             save.intact = None;
         }
     }
 
-    pub fn add_evaluation(&mut self, evaluation: Evaluation) {
+    pub fn add_evaluation(&mut self, evaluation: ReportedEvaluation) {
         self.extra_files.add_value(evaluation.time);
         self.timeline.add_evaluation(evaluation);
     }
@@ -171,7 +172,7 @@ impl Progress {
     /// The checkpoint that must be copied as soon as its files are closed.
     pub fn to_copy(&self) -> Option<&Path> {
         let save = self.save.as_ref().filter(|save| {
-            save.copy == CopyState::Missing && !save.is_emptied(&self.before, &self.current)
+            save.copy == SaveCopyState::Missing && !save.is_emptied(&self.before, &self.current)
         });
         save.map(|save| save.path.as_path())
     }
@@ -179,7 +180,7 @@ impl Progress {
     pub fn set_copied(&mut self) {
         self.save
             .iter_mut()
-            .for_each(|save| save.copy = CopyState::Made);
+            .for_each(|save| save.copy = SaveCopyState::Made);
     }
 
     /// Handles the listing of a scan at `now`.
@@ -188,11 +189,11 @@ impl Progress {
     /// - `may_wait`: whether a time without changes suggests a complete save. False if a process that was writing has ended.
     pub fn scan(
         &mut self,
-        listing: &Listing,
+        listing: &CheckpointListing,
         now: Duration,
         is_prefix: impl Fn(&Path) -> bool,
         may_wait: bool,
-    ) -> Option<Complete> {
+    ) -> Option<CompletedSave> {
         self.lacks_further = listing.lacks_further;
         let complete = if listing.files == self.current {
             self.check_unchanged(now, may_wait)
@@ -225,11 +226,11 @@ impl Progress {
     }
 
     /// Must be called after the last scan. `may_count`: whether the program has ended in a way that suggests a complete checkpoint.
-    pub fn finish(&mut self, may_count: bool) -> Option<Complete> {
+    pub fn finish(&mut self, may_count: bool) -> Option<CompletedSave> {
         let save = self
             .save
             .as_ref()
-            .filter(|save| save.copy == CopyState::Checked)?;
+            .filter(|save| save.copy == SaveCopyState::Checked)?;
         // The handler of a signal may end the program at any point, also with exit code 0.
         let is_smaller = self.last_sizes.is_some() && !self.looks_finished(save);
         // A thread that is a daemon ends with the program.
@@ -253,7 +254,7 @@ impl Progress {
         let mut complete = self.complete(None)?;
         // One process may have written its last part long after the others.
         let is_missing = |part: &PathBuf| {
-            ranks::compare(&complete.path, part, self.processes) == Some(Ranks::Named)
+            ranks::compare(&complete.path, part, self.processes) == Some(RankEvidence::Named)
                 && !self.last_parts.contains(part)
                 && self.current.keys().any(|file| file.starts_with(part))
         };
@@ -266,12 +267,12 @@ impl Progress {
         Some(complete)
     }
 
-    fn check_unchanged(&mut self, now: Duration, may_wait: bool) -> Option<Complete> {
+    fn check_unchanged(&mut self, now: Duration, may_wait: bool) -> Option<CompletedSave> {
         let save = self
             .save
             .as_mut()
-            .filter(|save| save.copy != CopyState::Missing)?;
-        save.copy = CopyState::Checked;
+            .filter(|save| save.copy != SaveCopyState::Missing)?;
+        save.copy = SaveCopyState::Checked;
         let save = self.save.as_ref()?;
         let quiet = now.saturating_sub(save.seen);
         let needed = match self.last_times.as_ref().filter(|_| self.is_hurried) {
@@ -313,23 +314,23 @@ impl Progress {
         None
     }
 
-    fn looks_finished(&self, save: &Save) -> bool {
+    fn looks_finished(&self, save: &PendingSave) -> bool {
         look_finished(&self.sizes(save), self.last_sizes.as_ref())
     }
 
-    fn sizes(&self, save: &Save) -> Sizes {
+    fn sizes(&self, save: &PendingSave) -> SaveFileSizes {
         sizes(&self.before, &self.current, &save.path, &save.parts)
     }
 
-    /// `overwritten`: see [`Ended`].
-    fn complete(&mut self, overwritten: Option<Duration>) -> Option<Complete> {
+    /// `overwritten`: see [`EndedSave`].
+    fn complete(&mut self, overwritten: Option<Duration>) -> Option<CompletedSave> {
         let timing = self.timing()?;
         let save = self.save.take()?;
         self.last_sizes = Some(self.sizes(&save));
         if !self.has_trained {
             self.extra_files.add_first_delay();
         }
-        self.ended.push_back(Ended {
+        self.ended.push_back(EndedSave {
             timing,
             is_copied: true,
             overwritten,
@@ -337,7 +338,7 @@ impl Progress {
         self.last_parts = save.parts;
         self.last_times = Some(save.start..save.end);
         self.before.clone_from(&self.current);
-        Some(Complete {
+        Some(CompletedSave {
             path: save.path,
             timing,
         })

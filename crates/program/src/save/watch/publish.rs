@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use bonfire_runtime::protocol::spool::{RIVAL, Version, note_source, versions_below};
 
-use super::progress::Complete;
-use super::timeline::Moment;
-use super::{Evaluation, Exit, Found, Place, Watch, delete};
-use crate::folder::{BESIDE, Origin, copy_with, link_file};
+use super::progress::CompletedSave;
+use super::timeline::SaveTiming;
+use super::{
+    CompleteCheckpointCopy, PairedPosition, ProgramExitKind, ReportedEvaluation, WatcherThread,
+    delete,
+};
+use crate::folder::{BESIDE, CheckpointOrigin, copy_with, link_file};
 
 const ASSUMED: &str = "bonfire could not see which value belongs to which checkpoint, so it has assumed their order. Other \
 candidates for the best weights, if there are any, are among the trial's files, in possibly-best. They may miss the best weights if saves \
@@ -20,24 +23,24 @@ const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before 
 the trial continues without that value. To avoid that, save after the validation";
 
 /// The path of a checkpoint's copy in a separate folder. Dropping the value deletes the folder.
-pub(super) struct Spare(PathBuf);
+pub(super) struct TemporaryCheckpointCopy(PathBuf);
 
-impl Drop for Spare {
+impl Drop for TemporaryCheckpointCopy {
     fn drop(&mut self) {
         self.0.parent().into_iter().for_each(delete);
     }
 }
 
 /// A complete checkpoint whose position in the training is not known yet.
-pub(super) struct Snapshot {
-    timing: Moment,
-    copy: Spare,
-    origin: Origin,
+pub(super) struct UnpairedCheckpoint {
+    timing: SaveTiming,
+    copy: TemporaryCheckpointCopy,
+    origin: CheckpointOrigin,
     versions: Vec<(String, Version)>,
 }
 
-impl Watch {
-    pub(super) fn take_snapshot(&mut self, complete: Complete) {
+impl WatcherThread {
+    pub(super) fn take_snapshot(&mut self, complete: CompletedSave) {
         self.writers.clear();
         self.count += 1;
         match self.snapshot(complete) {
@@ -47,7 +50,10 @@ impl Watch {
         self.forget_save();
     }
 
-    fn snapshot(&mut self, Complete { path, timing }: Complete) -> io::Result<Snapshot> {
+    fn snapshot(
+        &mut self,
+        CompletedSave { path, timing }: CompletedSave,
+    ) -> io::Result<UnpairedCheckpoint> {
         if self.announced_save().is_some() {
             self.update_copies(&path)?;
         }
@@ -55,15 +61,15 @@ impl Watch {
         parts.iter().for_each(|part| note_source(&self.spool, part));
         let has_all = |folder: &&Path| parts.iter().all(|part| part.starts_with(folder));
         let parent = path.ancestors().find(has_all).filter(|_| parts.len() > 1);
-        let origin = Origin {
+        let origin = CheckpointOrigin {
             parent: parent.map(Path::to_owned),
             path,
-            ..Origin::default()
+            ..CheckpointOrigin::default()
         };
         let folder = self.saves.join(format!("watched-{}", self.count));
-        let copy = Spare(self.copies.arrange(&origin, &parts, &folder)?);
+        let copy = TemporaryCheckpointCopy(self.copies.arrange(&origin, &parts, &folder)?);
         self.others.report_saved(self.copies.files(), &parts);
-        Ok(Snapshot {
+        Ok(UnpairedCheckpoint {
             timing,
             copy,
             origin,
@@ -99,7 +105,7 @@ impl Watch {
                 .is_some_and(|snapshot| snapshot.timing == timing);
             let snapshot = has_snapshot.then(|| self.snapshots.pop_front()).flatten();
             let Some((
-                Snapshot {
+                UnpairedCheckpoint {
                     mut copy,
                     mut origin,
                     versions,
@@ -112,7 +118,7 @@ impl Watch {
             };
             let folder = copy.0.parent().unwrap_or(&copy.0).to_owned();
             if self.progress.timeline.has_objective {
-                if let Place::At(Evaluation {
+                if let PairedPosition::At(ReportedEvaluation {
                     value: Some(value), ..
                 }) = pair.position
                     && self
@@ -123,7 +129,9 @@ impl Watch {
                     self.best = Some((origin.path.clone(), value));
                 }
                 self.candidates.add_save(timing.start, &pair, || {
-                    let candidate = Spare(folder.with_extension("rival").join(copy.0.file_name()?));
+                    let candidate = TemporaryCheckpointCopy(
+                        folder.with_extension("rival").join(copy.0.file_name()?),
+                    );
                     copy_with(&folder, candidate.0.parent()?, &link_file).ok()?;
                     delete(&candidate.0.with_file_name(BESIDE));
                     Some(candidate)
@@ -143,7 +151,7 @@ impl Watch {
             let is_last = now == Duration::MAX && self.snapshots.is_empty();
             let copy = std::mem::take(&mut copy.0);
             // Fails only if the attempt has ended.
-            let _ = self.found.send(Found {
+            let _ = self.found.send(CompleteCheckpointCopy {
                 copy,
                 versions,
                 position: pair.position,
@@ -153,15 +161,15 @@ impl Watch {
         }
     }
 
-    pub(super) fn finish(&mut self, exit: Exit) {
+    pub(super) fn finish(&mut self, exit: ProgramExitKind) {
         self.add_remote_records();
         self.complete_ended_saves(false);
         // The first scan may copy, and the second scan checks the copy.
         self.scan(false);
         self.scan(false);
         // After an unclear end, only the size of an earlier checkpoint shows that this one is complete.
-        let may_count =
-            exit == Exit::Clean || (exit == Exit::AfterSignal && self.progress.knows_size());
+        let may_count = exit == ProgramExitKind::Clean
+            || (exit == ProgramExitKind::AfterSignal && self.progress.knows_size());
         let lacks_part = self.others.misses_member() && !self.progress.is_signalled();
         let may_miss_value = self.progress.may_miss_value();
         if let Some(complete) = self.progress.finish(may_count && !lacks_part) {
@@ -174,7 +182,7 @@ impl Watch {
         self.publish(Duration::MAX);
         let candidates = self
             .candidates
-            .finish(exit == Exit::Clean && !self.progress.is_signalled());
+            .finish(exit == ProgramExitKind::Clean && !self.progress.is_signalled());
         if self.progress.timeline.has_objective
             && (candidates.is_some() || self.has_assumed_earlier)
         {
@@ -192,7 +200,7 @@ impl Watch {
         for path in self
             .progress
             .changed_extra_files()
-            .filter(|_| exit != Exit::Clean)
+            .filter(|_| exit != ProgramExitKind::Clean)
         {
             eprintln!("the last version of {} may be incomplete", path.display());
         }
@@ -203,7 +211,9 @@ impl Watch {
             ),
             // A program that was stopped early, or had nothing left to train, may have the right pattern.
             (None, None)
-                if exit == Exit::Clean && !self.progress.is_signalled() && !self.has_continued =>
+                if exit == ProgramExitKind::Clean
+                    && !self.progress.is_signalled()
+                    && !self.has_continued =>
             {
                 let text = format!(
                     "the program wrote nothing that matches checkpoint.files: {}; bonfire trial artifact list shows what it wrote",

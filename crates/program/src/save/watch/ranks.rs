@@ -8,7 +8,7 @@ const PROGRESS_WORDS: [&str; 7] = ["epoch", "ep", "e", "step", "iter", "iteratio
 
 /// For two paths that differ only in one number: how certain it is that the number is a rank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ranks {
+pub(super) enum RankEvidence {
     /// The word before the number says so, as in `rank0.pt`.
     Named,
     /// The number may also count epochs.
@@ -16,7 +16,7 @@ pub(super) enum Ranks {
 }
 
 /// `processes`: the number of processes in the whole trial.
-pub(super) fn compare(a: &Path, b: &Path, processes: u32) -> Option<Ranks> {
+pub(super) fn compare(a: &Path, b: &Path, processes: u32) -> Option<RankEvidence> {
     let a = pieces(a.to_str()?);
     let b = pieces(b.to_str()?);
     let mut different = (0..a.len().min(b.len())).filter(|i| a[*i] != b[*i]);
@@ -32,7 +32,7 @@ pub(super) fn compare(a: &Path, b: &Path, processes: u32) -> Option<Ranks> {
 pub(super) fn is_named(path: &Path) -> bool {
     let pieces = pieces(path.to_str().unwrap_or_default());
     let mut pairs = pieces.windows(2);
-    pairs.any(|pair| meaning(pair[0]) == Some(Ranks::Named))
+    pairs.any(|pair| meaning(pair[0]) == Some(RankEvidence::Named))
 }
 
 pub(super) fn without_numbers(path: &Path) -> String {
@@ -41,14 +41,14 @@ pub(super) fn without_numbers(path: &Path) -> String {
 }
 
 /// What a number after this text counts.
-fn meaning(before: &str) -> Option<Ranks> {
+fn meaning(before: &str) -> Option<RankEvidence> {
     let before = before.trim_end_matches(['-', '_', '=', '.']);
     let word = before.rsplit(|c: char| !c.is_ascii_alphabetic()).next()?;
     let is_among = |words: &[&str]| words.iter().any(|one| one.eq_ignore_ascii_case(word));
     if is_among(&RANK_WORDS) {
-        Some(Ranks::Named)
+        Some(RankEvidence::Named)
     } else {
-        (!is_among(&PROGRESS_WORDS)).then_some(Ranks::Possible)
+        (!is_among(&PROGRESS_WORDS)).then_some(RankEvidence::Possible)
     }
 }
 
@@ -71,10 +71,10 @@ mod tests {
     #[test]
     fn ranks_are_small_numbers_that_count_no_epochs() {
         for (a, b, expected) in [
-            ("out/rank0.pt", "out/rank3.pt", Some(Ranks::Named)),
-            ("e7-Shard_00/a", "e7-Shard_01/a", Some(Ranks::Named)),
-            ("model_1.pt", "model_0.pt", Some(Ranks::Possible)),
-            ("0.pt", "1.pt", Some(Ranks::Possible)),
+            ("out/rank0.pt", "out/rank3.pt", Some(RankEvidence::Named)),
+            ("e7-Shard_00/a", "e7-Shard_01/a", Some(RankEvidence::Named)),
+            ("model_1.pt", "model_0.pt", Some(RankEvidence::Possible)),
+            ("0.pt", "1.pt", Some(RankEvidence::Possible)),
             ("rank0.pt", "rank4.pt", None),
             ("rank0.pt", "rank0.pt", None),
             ("rank0.pt", "rank1.pt2", None),

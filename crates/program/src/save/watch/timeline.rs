@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bonfire_runtime::executor::trial::Position;
 
-use super::pairing::{Pair, Place};
-use crate::report::hook::{Fact, Record};
+use super::pairing::{CheckpointPairing, PairedPosition};
+use crate::report::hook::{HookEvent, HookRecord};
 
 /// How many values, and how many of each other kind of event, are remembered.
 const VALUES_MAX: usize = 10_000;
@@ -18,7 +18,7 @@ const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A report of the objective. Without an objective, any line with a metric or a position.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Evaluation {
+pub struct ReportedEvaluation {
     pub time: Duration,
     /// Whether `time` only says when the line was read, or when a validation in the background has ended.
     pub may_be_late: bool,
@@ -33,7 +33,7 @@ pub struct Evaluation {
 
 /// When a checkpoint was saved. A save in the background begins and ends with the start of its job.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Moment {
+pub(super) struct SaveTiming {
     pub start: Duration,
     pub end: Duration,
     /// The number of steps before the save, and the call site that has begun the save, if the hook knows both.
@@ -42,18 +42,18 @@ pub(super) struct Moment {
 
 /// The recent steps, values and other events of a program, from which the value of each checkpoint is decided.
 #[derive(Default)]
-pub(super) struct Timeline {
+pub(super) struct TrainingTimeline {
     pub has_objective: bool,
     pub started: Duration,
-    pub values: VecDeque<Evaluation>,
+    pub values: VecDeque<ReportedEvaluation>,
     /// When the program has begun each step, with the number of that step.
     steps: VecDeque<(Duration, u64)>,
     /// Printed lines that have a new epoch or step, and no metric.
-    pub headings: Times,
-    pub asides: Times,
-    pub loads: Times,
+    pub headings: EventTimes,
+    pub asides: EventTimes,
+    pub loads: EventTimes,
     /// Values and headings as the hook has seen them, ahead of the output.
-    pub reports: Times,
+    pub reports: EventTimes,
     /// Printed values that the output has not shown yet, and whether each is in a bar.
     awaited: VecDeque<(Duration, bool)>,
     /// For the times of values that a job has printed: the step count of the job's weights. The training may be far ahead.
@@ -62,8 +62,8 @@ pub(super) struct Timeline {
     /// All that the program had delivered at this time has been added.
     pub read_until: Duration,
     /// The last save that has a position, and the last save with a value.
-    pub previous: Option<Moment>,
-    pub last_pair: Option<(Moment, Evaluation)>,
+    pub previous: Option<SaveTiming>,
+    pub last_pair: Option<(SaveTiming, ReportedEvaluation)>,
     pub has_untrained_save: bool,
     /// The call sites that have saved within the training loop.
     pub loop_sites: BTreeSet<i64>,
@@ -73,9 +73,9 @@ pub(super) struct Timeline {
 
 /// The times of the recent events of one kind, in ascending order.
 #[derive(Default)]
-pub(super) struct Times(VecDeque<Duration>);
+pub(super) struct EventTimes(VecDeque<Duration>);
 
-impl Times {
+impl EventTimes {
     pub fn add(&mut self, time: Duration) {
         let time = self.0.back().map_or(time, |last| time.max(*last));
         push(&mut self.0, time, EVENTS_MAX);
@@ -93,17 +93,17 @@ fn push<T>(queue: &mut VecDeque<T>, item: T, length_max: usize) {
     queue.push_back(item);
 }
 
-impl Timeline {
-    pub fn add_record(&mut self, Record { author, time, fact }: &Record) {
+impl TrainingTimeline {
+    pub fn add_record(&mut self, HookRecord { author, time, fact }: &HookRecord) {
         match fact {
             // All ranks make the same step, and the first rank counts.
-            Fact::Step if author.steps > self.step_count() => {
+            HookEvent::Step if author.steps > self.step_count() => {
                 let time = self.steps.back().map_or(*time, |last| last.0.max(*time));
                 push(&mut self.steps, (time, author.steps), EVENTS_MAX);
             }
             // The record of another worker may have come first, with a time that is too late by the transit time. That time can be after
             // the value of the step, which would then pass for a value of the weights before.
-            Fact::Step if author.process.0 == 0 => {
+            HookEvent::Step if author.process.0 == 0 => {
                 let count = self.steps.partition_point(|step| step.1 <= author.steps);
                 let late = self
                     .steps
@@ -114,16 +114,16 @@ impl Timeline {
             }
             // Only the first worker reports values.
             _ if author.process.0 > 0 => {}
-            Fact::Aside => self.asides.add(*time),
-            Fact::Load => self.loads.add(*time),
+            HookEvent::Aside => self.asides.add(*time),
+            HookEvent::Load => self.loads.add(*time),
             // The first condition is for a job that got its weights from the training. The second is for a process that runs beside
             // the training. Neither holds before the first step, or for a command that the training waits for.
-            Fact::Validation => {
+            HookEvent::Validation => {
                 self.validates_in_background |=
                     (author.job > 0 && author.steps > 0) || author.steps < self.step_count();
             }
-            Fact::Report => self.reports.add(*time),
-            Fact::Value { is_in_bar, .. } => {
+            HookEvent::Report => self.reports.add(*time),
+            HookEvent::Value { is_in_bar, .. } => {
                 self.reports.add(*time);
                 push(&mut self.awaited, (*time, *is_in_bar), VALUES_MAX);
                 if author.job > 0 && author.steps > 0 {
@@ -137,7 +137,7 @@ impl Timeline {
         }
     }
 
-    pub fn add_evaluation(&mut self, evaluation: Evaluation) {
+    pub fn add_evaluation(&mut self, evaluation: ReportedEvaluation) {
         self.awaited.drain(
             ..self
                 .awaited
@@ -156,10 +156,10 @@ impl Timeline {
     }
 
     /// Must be called for each save, oldest first.
-    pub fn add_pair(&mut self, save: Moment, pair: &Pair) {
+    pub fn add_pair(&mut self, save: SaveTiming, pair: &CheckpointPairing) {
         self.previous = Some(save);
-        self.has_untrained_save |= pair.position == Place::Start;
-        if let Place::At(paired) = pair.position {
+        self.has_untrained_save |= pair.position == PairedPosition::Start;
+        if let PairedPosition::At(paired) = pair.position {
             self.last_pair = Some((save, paired));
         }
         if let Some((steps, site)) = save
@@ -187,13 +187,13 @@ impl Timeline {
     }
 
     /// The values of the weights between this step and the next step.
-    pub fn values_after(&self, steps: u64) -> Vec<&Evaluation> {
+    pub fn values_after(&self, steps: u64) -> Vec<&ReportedEvaluation> {
         let start = self
             .time_of_step(steps)
             .filter(|_| steps > 0)
             .unwrap_or_default();
         let times = start..self.time_of_step(steps + 1).unwrap_or(Duration::MAX);
-        let is_own = |value: &&Evaluation| match self.job_steps_by_time.get(&value.time) {
+        let is_own = |value: &&ReportedEvaluation| match self.job_steps_by_time.get(&value.time) {
             Some(job_steps) => *job_steps == steps,
             None => times.contains(&value.time),
         };
@@ -261,17 +261,19 @@ impl Timeline {
 
     /// Whether the first value of the training may still follow a save that ended at this time. A heading rules that out.
     pub fn may_report_first(&self, end: Duration) -> bool {
-        let is_initial = |value: &Evaluation| value.position.epoch == 0 && value.time < end;
+        let is_initial = |value: &ReportedEvaluation| value.position.epoch == 0 && value.time < end;
         self.has_objective
             && self.values.iter().all(is_initial)
             && !self.headings.has_any(end + DELAY_MAX, Duration::MAX)
     }
 
     /// Whether there is an evaluation after the end of a checkpoint, other than the paired evaluation. Without a pair, a heading counts.
-    pub fn has_gone_on(&self, position: &Place, end: Duration) -> bool {
+    pub fn has_gone_on(&self, position: &PairedPosition, end: Duration) -> bool {
         match position {
-            Place::At(paired) if self.has_objective => self.has_any_after(paired.time.max(end)),
-            Place::At(paired) => {
+            PairedPosition::At(paired) if self.has_objective => {
+                self.has_any_after(paired.time.max(end))
+            }
+            PairedPosition::At(paired) => {
                 let mut later = self
                     .values
                     .iter()
@@ -280,7 +282,9 @@ impl Timeline {
                 later
                     .any(|line| line.value.is_some() && line.position.epoch > paired.position.epoch)
             }
-            Place::After(_) | Place::Start => self.headings.has_any(end + DELAY_MAX, Duration::MAX),
+            PairedPosition::After(_) | PairedPosition::Start => {
+                self.headings.has_any(end + DELAY_MAX, Duration::MAX)
+            }
         }
     }
 }
@@ -288,21 +292,21 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::hook::Author;
+    use crate::report::hook::RecordAuthor;
 
     #[test]
     fn a_late_time_from_another_worker_does_not_move_a_step() {
-        let mut timeline = Timeline::default();
+        let mut timeline = TrainingTimeline::default();
         for (rank, steps, seconds) in [(1, 1, 7), (1, 2, 8), (0, 1, 3), (0, 2, 5), (0, 2, 6)] {
-            let author = Author {
+            let author = RecordAuthor {
                 process: (rank, 1),
                 steps,
-                ..Author::default()
+                ..RecordAuthor::default()
             };
-            timeline.add_record(&Record {
+            timeline.add_record(&HookRecord {
                 author,
                 time: Duration::from_secs(seconds),
-                fact: Fact::Step,
+                fact: HookEvent::Step,
             });
         }
         assert_eq!(

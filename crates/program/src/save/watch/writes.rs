@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::listing::checkpoint_above;
-use super::ranks::{self, Ranks};
-use super::timeline::{Moment, Timeline};
-use crate::report::hook::{Author, Change, Fact, Record, Write};
+use super::ranks::{self, RankEvidence};
+use super::timeline::{SaveTiming, TrainingTimeline};
+use crate::report::hook::{AnnouncedWrite, FileChangeKind, HookEvent, HookRecord, RecordAuthor};
 
 /// A save that is not complete when so many later saves have begun is given up.
 const OPEN_MAX: usize = 4;
 
 /// Identifies a process by the rank of its member and its process ID.
-type Process = (usize, u32);
+type MemberProcessId = (usize, u32);
 
 /// The first write of a process in a save.
 #[derive(Clone)]
@@ -27,8 +27,8 @@ struct FirstWrite {
 
 /// What the hook knows about the oldest save that is not complete.
 #[derive(Clone, Copy)]
-pub(super) struct Told {
-    pub timing: Moment,
+pub(super) struct AnnouncedSaveStatus {
+    pub timing: SaveTiming,
     /// A job that has written to the save still runs, or a write has failed.
     pub is_unfinished: bool,
     /// Other threads or processes may add to the save, so only the size can show that the save is whole.
@@ -41,55 +41,55 @@ pub(super) struct Told {
 
 /// The announced writes that make up one save, and the processes and jobs that write.
 #[derive(Default)]
-struct Save {
-    timing: Moment,
+struct AnnouncedSave {
+    timing: SaveTiming,
     /// The matches of the first pattern, and all paths in them that were written.
     checkpoints: BTreeSet<PathBuf>,
     paths: BTreeSet<PathBuf>,
     failed: BTreeSet<PathBuf>,
     /// The first write of each process that has written.
-    writers: BTreeMap<Process, FirstWrite>,
-    jobs: BTreeSet<(Process, u64)>,
+    writers: BTreeMap<MemberProcessId, FirstWrite>,
+    jobs: BTreeSet<(MemberProcessId, u64)>,
     may_grow: bool,
     is_over: bool,
 }
 
 /// The announced saves that are not complete yet. Decides to which save each write belongs.
 #[derive(Default)]
-pub(super) struct Writes {
+pub(super) struct AnnouncedSaveQueue {
     /// The first pattern of `checkpoint.files`.
     pattern: String,
     /// The number of ranks.
     processes: u32,
     /// There are several open saves while a save in the background overlaps the next save.
-    open: VecDeque<Save>,
+    open: VecDeque<AnnouncedSave>,
     last_start: Duration,
     is_last_in_background: bool,
     /// The steps of the processes that train, and of the running jobs at their start.
-    steps: BTreeMap<Process, u64>,
-    jobs: BTreeMap<(Process, u64), u64>,
+    steps: BTreeMap<MemberProcessId, u64>,
+    jobs: BTreeMap<(MemberProcessId, u64), u64>,
     /// For each call site that has written checkpoints: the start of the site's first save.
     sites: BTreeMap<i64, Duration>,
     /// The call sites that write an extra file, such as `best.pt`, ahead of the checkpoint.
     leading_sites: BTreeSet<i64>,
 }
 
-impl Writes {
-    pub fn new(pattern: String, processes: u32) -> Writes {
-        Writes {
+impl AnnouncedSaveQueue {
+    pub fn new(pattern: String, processes: u32) -> AnnouncedSaveQueue {
+        AnnouncedSaveQueue {
             pattern,
             processes,
-            ..Writes::default()
+            ..AnnouncedSaveQueue::default()
         }
     }
 
     /// Handles all records except writes.
-    pub fn add_record(&mut self, Record { author, fact, .. }: &Record) {
+    pub fn add_record(&mut self, HookRecord { author, fact, .. }: &HookRecord) {
         let job = (author.process, author.job);
         match fact {
-            Fact::Step => _ = self.steps.insert(author.process, author.steps),
-            Fact::JobRuns => _ = self.jobs.insert(job, author.steps),
-            Fact::JobEnds { may_be_partial } => {
+            HookEvent::Step => _ = self.steps.insert(author.process, author.steps),
+            HookEvent::JobRuns => _ = self.jobs.insert(job, author.steps),
+            HookEvent::JobEnds { may_be_partial } => {
                 self.jobs.remove(&job);
                 for save in &mut self.open {
                     save.may_grow |= save.jobs.remove(&job) && *may_be_partial;
@@ -99,15 +99,15 @@ impl Writes {
         }
     }
 
-    pub fn oldest(&self) -> Option<Told> {
+    pub fn oldest(&self) -> Option<AnnouncedSaveStatus> {
         let save = self.open.front()?;
         let mut writers = save.writers.iter();
-        let is_helper = |((process, _), steps): (&(Process, u64), &u64)| {
+        let is_helper = |((process, _), steps): (&(MemberProcessId, u64), &u64)| {
             save.writers
                 .get(process)
                 .is_some_and(|first| first.steps == *steps)
         };
-        Some(Told {
+        Some(AnnouncedSaveStatus {
             timing: save.timing,
             is_unfinished: !save.jobs.is_empty() || !save.failed.is_empty(),
             may_grow: save.may_grow || self.jobs.iter().any(is_helper),
@@ -139,8 +139,8 @@ impl Writes {
     }
 
     /// Whether the oldest save can no longer become a checkpoint once this write happens.
-    pub fn spoils_oldest(&self, write: &Write, author: &Author) -> bool {
-        let is_hit = |save: &Save| {
+    pub fn spoils_oldest(&self, write: &AnnouncedWrite, author: &RecordAuthor) -> bool {
+        let is_hit = |save: &AnnouncedSave| {
             let is_own = save.jobs.contains(&(author.process, author.job));
             let mut paths = write.path.iter().chain(&write.source);
             save.is_over
@@ -150,7 +150,12 @@ impl Writes {
         self.open.len() > OPEN_MAX || self.open.iter().any(is_hit)
     }
 
-    pub fn may_end_before(&self, write: &Write, record: &Record, timeline: &Timeline) -> bool {
+    pub fn may_end_before(
+        &self,
+        write: &AnnouncedWrite,
+        record: &HookRecord,
+        timeline: &TrainingTimeline,
+    ) -> bool {
         self.open
             .back()
             .is_some_and(|save| self.is_next(save, write, record, timeline, true))
@@ -160,9 +165,9 @@ impl Writes {
     /// before.
     pub fn end_before(
         &mut self,
-        write: &Write,
-        record: &Record,
-        timeline: &Timeline,
+        write: &AnnouncedWrite,
+        record: &HookRecord,
+        timeline: &TrainingTimeline,
         looks_whole: bool,
     ) {
         let job = (record.author.process, record.author.job);
@@ -185,10 +190,10 @@ impl Writes {
 
     fn is_next(
         &self,
-        save: &Save,
-        write: &Write,
-        Record { author, time, .. }: &Record,
-        timeline: &Timeline,
+        save: &AnnouncedSave,
+        write: &AnnouncedWrite,
+        HookRecord { author, time, .. }: &HookRecord,
+        timeline: &TrainingTimeline,
         looks_whole: bool,
     ) -> bool {
         // A new process, such as one for each epoch, takes the place of the last. Any other process is a further rank.
@@ -222,16 +227,17 @@ impl Writes {
                 .source
                 .as_ref()
                 .is_some_and(|draft| overlaps(&save.paths, draft));
-        if is_finishing || write.change == Change::Failed {
+        if is_finishing || write.change == FileChangeKind::Failed {
             return false;
         }
         let is_part = |path: &Path| {
             save.checkpoints.iter().any(|saved| {
-                saved == path || ranks::compare(saved, path, self.processes) == Some(Ranks::Named)
+                saved == path
+                    || ranks::compare(saved, path, self.processes) == Some(RankEvidence::Named)
             })
         };
-        let overwrites =
-            write.change != Change::Edit && paths.clone().any(|path| overlaps(&save.paths, path));
+        let overwrites = write.change != FileChangeKind::Edit
+            && paths.clone().any(|path| overlaps(&save.paths, path));
         if !overwrites && checkpoint.is_none_or(is_part) {
             let is_leading =
                 self.leading_sites.contains(&write.site) && author.job == 0 && checkpoint.is_none();
@@ -267,15 +273,15 @@ impl Writes {
     /// `answered`: when the script may go on.
     pub fn add_write(
         &mut self,
-        write: &Write,
-        Record { author, time, .. }: &Record,
+        write: &AnnouncedWrite,
+        HookRecord { author, time, .. }: &HookRecord,
         step_count: u64,
         answered: Duration,
     ) {
         let Some(path) = &write.path else { return };
         let job = (author.process, author.job);
         let checkpoint = self.checkpoint_of(write);
-        if checkpoint.is_none() && self.sites.is_empty() && write.change != Change::Remove {
+        if checkpoint.is_none() && self.sites.is_empty() && write.change != FileChangeKind::Remove {
             self.leading_sites.insert(write.site);
         }
         let is_background =
@@ -292,14 +298,14 @@ impl Writes {
                 (true, true) => (author.began, Some(author.steps)),
                 (true, false) => (*time, None),
             };
-            let timing = Moment {
+            let timing = SaveTiming {
                 start,
                 end: start,
                 steps_and_site: steps.map(|steps| (steps, write.site)),
             };
-            self.open.push_back(Save {
+            self.open.push_back(AnnouncedSave {
                 timing,
-                ..Save::default()
+                ..AnnouncedSave::default()
             });
             self.last_start = start;
             self.is_last_in_background = is_background;
@@ -311,9 +317,13 @@ impl Writes {
             return;
         };
         match write.change {
-            Change::Failed if overlaps(&save.paths, path) => _ = save.failed.insert(path.clone()),
-            Change::Failed | Change::Edit => {}
-            Change::Replace | Change::Name | Change::Remove => _ = save.failed.remove(path),
+            FileChangeKind::Failed if overlaps(&save.paths, path) => {
+                _ = save.failed.insert(path.clone())
+            }
+            FileChangeKind::Failed | FileChangeKind::Edit => {}
+            FileChangeKind::Replace | FileChangeKind::Name | FileChangeKind::Remove => {
+                _ = save.failed.remove(path)
+            }
         }
         if !is_background
             && !save.is_over
@@ -347,7 +357,7 @@ impl Writes {
             .entry(author.process)
             .or_insert_with(|| current.clone());
         // What was written so far did not look whole, and the script begins again.
-        if write.change != Change::Edit
+        if write.change != FileChangeKind::Edit
             && first.site != current.site
             && (*path == first.path
                 || (!save.checkpoints.contains(checkpoint) && is_numbered_alike(path, &first.path)))
@@ -362,11 +372,13 @@ impl Writes {
     }
 
     /// The checkpoint to which a write adds.
-    fn checkpoint_of<'a>(&self, write: &'a Write) -> Option<&'a Path> {
-        let path = write
-            .path
-            .as_deref()
-            .filter(|_| !matches!(write.change, Change::Remove | Change::Failed))?;
+    fn checkpoint_of<'a>(&self, write: &'a AnnouncedWrite) -> Option<&'a Path> {
+        let path = write.path.as_deref().filter(|_| {
+            !matches!(
+                write.change,
+                FileChangeKind::Remove | FileChangeKind::Failed
+            )
+        })?;
         checkpoint_above(&self.pattern, path)
     }
 }

@@ -32,7 +32,7 @@ const PIPE_BYTES: usize = 4_096;
 const UNREADABLE_HOME: &str = "the worker's user may not read the home folder";
 
 /// Controls and monitors a trial's Docker or Podman container, from before the start until the removal.
-pub struct Running {
+pub struct RunningContainer {
     runtime: Runtime,
     spool: PathBuf,
     /// Set if the kernel enforces `resources.memory`.
@@ -47,7 +47,7 @@ pub struct Running {
     is_given_up: bool,
 }
 
-impl Running {
+impl RunningContainer {
     /// Creates the launcher's pipes. Also returns a reader for the program's output, and a file for the output of `docker run`. If both
     /// wrote to one pipe, the last lines and the last checkpoint would have to wait until the engine has removed the container.
     ///
@@ -57,7 +57,7 @@ impl Running {
         spool: &Path,
         secrets: &[(&String, &String)],
         memory_bytes_max: Option<u64>,
-    ) -> io::Result<(Running, (PipeReader, PipeWriter))> {
+    ) -> io::Result<(RunningContainer, (PipeReader, PipeWriter))> {
         let folder = launcher_folder(spool);
         fs::create_dir(&folder)?;
         let make_pipe = |name: &str| {
@@ -79,7 +79,7 @@ impl Running {
         written.map_err(|_| io::Error::other("the secrets are too long for a pipe"))?;
         let reader = File::open(folder.join("output"))?;
         let writer = File::create(folder.join(ENGINE_OUTPUT_FILE))?;
-        let running = Running {
+        let running = RunningContainer {
             runtime,
             spool: spool.to_owned(),
             memory_bytes_max,
@@ -166,7 +166,7 @@ impl Running {
         self.memory_bytes_max.filter(|_| has_oom_kill)
     }
 
-    /// Signals the program. After SIGKILL the program counts as ended, and [`Running::kill`] does the rest.
+    /// Signals the program. After SIGKILL the program counts as ended, and [`RunningContainer::kill`] does the rest.
     pub fn signal(&mut self, signal: Signal) {
         let can_be_asked = signal != Signal::SIGKILL && self.notes.program.is_some();
         let orders = self.orders.as_mut().filter(|_| can_be_asked);
@@ -288,11 +288,12 @@ mod tests {
     use super::*;
 
     /// Runs the launcher without a container. `act` is called after the first line of the program. Returns that line, and the status.
-    fn run(script: &str, act: impl Fn(&mut Running)) -> (String, ExitStatus) {
+    fn run(script: &str, act: impl Fn(&mut RunningContainer)) -> (String, ExitStatus) {
         let spool = tempfile::tempdir().unwrap();
         let name = "KEY".to_owned();
         let value = "a'\n$(b) \\\"".to_owned();
-        let prepared = Running::prepare(Runtime::Podman, spool.path(), &[(&name, &value)], None);
+        let prepared =
+            RunningContainer::prepare(Runtime::Podman, spool.path(), &[(&name, &value)], None);
         let (mut running, (output, _)) = prepared.unwrap();
         let mut launcher = Command::new("/bin/sh");
         launcher.args(["-c", &shortened(LAUNCHER), "sh"]);

@@ -20,17 +20,17 @@ use bonfire_launch::variables::METRICS;
 use bonfire_launch::variables::is_of_network;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 
-use super::super::{Launch, run_to_end};
-use super::running::Running;
-use crate::affinity::Cores;
+use super::super::{ProgramLaunch, run_to_end};
+use super::running::RunningContainer;
+use crate::affinity::ClaimedCores;
 use crate::error::io_failed;
 use crate::poll::READ_INTERVAL;
 
 /// A Docker or Podman container that is ready to start, with the reader of the program's output and the writer for the engine's output.
-/// See [`Running::prepare`].
-pub type Launcher = (Running, (PipeReader, PipeWriter));
+/// See [`RunningContainer::prepare`].
+pub type ContainerLauncher = (RunningContainer, (PipeReader, PipeWriter));
 
-impl Launch<'_> {
+impl ProgramLaunch<'_> {
     fn engine(&self) -> Result<&Engine, AttemptEnd> {
         let engine = self.local.engine.as_ref();
         engine.ok_or_else(|| failed(Failure::Unusable, "this worker has no container engine"))
@@ -88,8 +88,8 @@ impl Launch<'_> {
         &self,
         image: &Image,
         program: &[String],
-        cores: &Cores,
-    ) -> Result<(Command, Option<Launcher>), AttemptEnd> {
+        cores: &ClaimedCores,
+    ) -> Result<(Command, Option<ContainerLauncher>), AttemptEnd> {
         let engine = self.engine()?;
         let folder = &self.folder;
         let spool = &self.trial.begin.spool;
@@ -136,7 +136,8 @@ impl Launch<'_> {
             options: options_for_nccl(engine, !self.local.gpus.is_empty()),
         };
         let limit = memory.filter(|_| engine.has_daemon);
-        let launcher = is_detached.then(|| Running::prepare(engine.runtime, spool, &hidden, limit));
+        let launcher =
+            is_detached.then(|| RunningContainer::prepare(engine.runtime, spool, &hidden, limit));
         let launcher = launcher.transpose();
         let launcher = launcher.map_err(io_failed("prepare the container"))?;
         Ok((container.command(program, Some(spool)), launcher))

@@ -1,23 +1,23 @@
-//! Only a permission leads to `Fate::Delete` (I23).
+//! Only a permission leads to `OutputDecision::Delete` (I23).
 
-use bonfire_domain::outputs::Standing;
+use bonfire_domain::outputs::WriterStatus;
 
 use super::*;
 
 /// The inputs of the rules that a test can change.
-struct Case {
-    record: Record,
+struct SelectionCase {
+    record: OutputRecord,
     facts: AttemptFacts,
-    policy: Terms,
+    policy: OutputPolicy,
     is_temporary: bool,
 }
 
 /// `files`: names and megabytes, the oldest first. In `expected`, `+` marks a large file, `-` a deleted file, `!` a file that is left on
 /// the worker, and `?` a file that waits.
 #[track_caller]
-fn check(change: impl Fn(&mut Case), files: &[(&str, u64)], expected: &str) {
-    let policy = Terms {
-        standing: Standing::Unknown,
+fn check(change: impl Fn(&mut SelectionCase), files: &[(&str, u64)], expected: &str) {
+    let policy = OutputPolicy {
+        standing: WriterStatus::Unknown,
         bytes_max: 100_000 * MB,
         room_bytes: u64::MAX,
         blob_bytes_max: u64::MAX,
@@ -28,40 +28,40 @@ fn check(change: impl Fn(&mut Case), files: &[(&str, u64)], expected: &str) {
         newest_step: Some(2),
         ..AttemptFacts::default()
     };
-    let mut case = Case {
-        record: Record::default(),
+    let mut case = SelectionCase {
+        record: OutputRecord::default(),
         facts,
         policy,
         is_temporary: false,
     };
     change(&mut case);
-    let files = (0..).zip(files).map(|(modified, (name, size))| Output {
+    let files = (0..).zip(files).map(|(modified, (name, size))| OutputFile {
         name: (*name).to_owned(),
         path: name.into(),
         bytes: size * MB,
         modified,
         role: match name.split_once('/').unwrap_or((name, "")) {
-            ("saved", step) => Role::Saved(step.parse().unwrap()),
-            ("shared", _) => Role::Shared,
-            ("unsaved", _) => Role::Unsaved,
-            (".cache", _) => Role::Cache,
-            (".netrc", _) => Role::Credentials,
-            _ => Role::Other,
+            ("saved", step) => OutputRole::Saved(step.parse().unwrap()),
+            ("shared", _) => OutputRole::Shared,
+            ("unsaved", _) => OutputRole::Unsaved,
+            (".cache", _) => OutputRole::Cache,
+            (".netrc", _) => OutputRole::Credentials,
+            _ => OutputRole::Other,
         },
     });
-    let rules = Rules {
+    let rules = SelectionRules {
         record: &case.record,
         policy: &case.policy,
         facts: &case.facts,
         prefix: "",
         is_temporary: case.is_temporary,
     };
-    let show = |(file, decision): (Output, Fate)| match decision {
-        Fate::Store { is_large: false } => file.name,
-        Fate::Store { is_large: true } => format!("+{}", file.name),
-        Fate::Delete(_) => format!("-{}", file.name),
-        Fate::Leave(_) => format!("!{}", file.name),
-        Fate::Wait => format!("?{}", file.name),
+    let show = |(file, decision): (OutputFile, OutputDecision)| match decision {
+        OutputDecision::Store { is_large: false } => file.name,
+        OutputDecision::Store { is_large: true } => format!("+{}", file.name),
+        OutputDecision::Delete(_) => format!("-{}", file.name),
+        OutputDecision::Leave(_) => format!("!{}", file.name),
+        OutputDecision::Wait => format!("?{}", file.name),
     };
     assert_eq!(
         rules
@@ -75,7 +75,7 @@ fn check(change: impl Fn(&mut Case), files: &[(&str, u64)], expected: &str) {
     );
 }
 
-fn keep(patterns: &[&str]) -> impl Fn(&mut Case) {
+fn keep(patterns: &[&str]) -> impl Fn(&mut SelectionCase) {
     |case| case.record.keep = Some(patterns.iter().map(|&pattern| pattern.to_owned()).collect())
 }
 
@@ -109,7 +109,7 @@ fn a_job_stores_weights_first_and_leaves_what_does_not_fit() {
 
 #[test]
 fn only_a_beaten_trial_deletes_what_is_beyond_the_usual_limit() {
-    let beaten = |case: &mut Case| {
+    let beaten = |case: &mut SelectionCase| {
         case.facts.competes = true;
         case.facts.is_beaten = true;
     };
@@ -138,13 +138,13 @@ fn the_file_of_a_checkpoint_goes_only_if_the_fleet_has_had_that_checkpoint() {
         files,
         "-saved/1 -saved/2 saved/3 ?shared unsaved",
     );
-    let lost = |case: &mut Case| {
+    let lost = |case: &mut SelectionCase| {
         case.record.is_discarded = true;
         case.facts.is_broken = true;
         case.facts.is_cancelled = true;
     };
     check(lost, files, "-saved/1 -saved/2 saved/3 shared unsaved");
-    let cancelled = |case: &mut Case| {
+    let cancelled = |case: &mut SelectionCase| {
         case.record.is_discarded = true;
         case.facts.is_cancelled = true;
     };
@@ -165,7 +165,7 @@ fn an_unsaved_checkpoint_of_a_failed_program_is_kept_whatever_its_size() {
 
 #[test]
 fn an_empty_keep_gives_up_no_checkpoint_of_a_lost_worker() {
-    let lost = |case: &mut Case| {
+    let lost = |case: &mut SelectionCase| {
         case.record.keep = Some(vec![]);
         case.record.is_cut_short = true;
     };

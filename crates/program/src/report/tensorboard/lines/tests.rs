@@ -1,7 +1,7 @@
 use super::*;
 
 /// `script` has the words `[FOLDER:]TAG[=VALUE]@STEP`, and `;` for a pause. A word that begins with `+` is from a second process.
-fn run(mut lines: Lines, script: &str) -> Vec<MetricsLine> {
+fn run(mut lines: ScalarGrouper, script: &str) -> Vec<MetricsLine> {
     let mut now = Instant::now();
     let mut found = Vec::new();
     for (index, word) in script.split(' ').chain([";"]).enumerate() {
@@ -12,7 +12,7 @@ fn run(mut lines: Lines, script: &str) -> Vec<MetricsLine> {
         };
         let (folder, tag) = source.split_once(':').unwrap_or(("runs/a", source));
         let (tag, value) = tag.split_once('=').unwrap_or((tag, "0.5"));
-        let scalar = Scalar {
+        let scalar = EventScalar {
             folder: folder.into(),
             file: (usize::from(word.starts_with('+')), Duration::ZERO),
             tag: tag.to_owned(),
@@ -25,12 +25,12 @@ fn run(mut lines: Lines, script: &str) -> Vec<MetricsLine> {
     found
 }
 
-fn new(objective: &str) -> Lines {
-    Lines::new(objective, &BTreeSet::new(), FirstEpoch::Unknown, None)
+fn new(objective: &str) -> ScalarGrouper {
+    ScalarGrouper::new(objective, &BTreeSet::new(), FirstEpoch::Unknown, None)
 }
 
 /// `STEP:EPOCH` of each value of the objective.
-fn positions(lines: Lines, script: &str) -> String {
+fn positions(lines: ScalarGrouper, script: &str) -> String {
     let lines = run(lines, script).into_iter();
     let values = lines.filter(|line| !line.is_beside && line.note.is_none());
     let shown = values.map(|line| format!("{}:{}", line.step.unwrap(), line.epoch.unwrap()));
@@ -65,8 +65,8 @@ fn values_get_their_epochs() {
 
 #[test]
 fn epochs_go_on_after_a_checkpoint() {
-    let resumed = |first_epoch| Lines {
-        counting: Counting::new(first_epoch),
+    let resumed = |first_epoch| ScalarGrouper {
+        counting: EpochNumbering::new(first_epoch),
         last_value: Some((Some(31), 2.0)),
         ..new("v")
     };
@@ -92,7 +92,7 @@ fn folders_with_the_same_tag_give_different_names() {
     ] {
         let mut names = Vec::new();
         for line in run(new(objective), script) {
-            if let Some(Note::Warning(..)) = line.note {
+            if let Some(ProgramNote::Warning(..)) = line.note {
                 names.push("warning".to_owned());
             }
             names.extend(line.metrics.into_iter().map(|(name, _)| name));

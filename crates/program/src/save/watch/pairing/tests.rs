@@ -2,47 +2,51 @@ use bonfire_domain::search::Goal;
 use bonfire_runtime::executor::trial::Position;
 use proptest::prelude::*;
 
-use super::super::candidates::Rivals;
+use super::super::candidates::CheckpointCandidates;
 use super::*;
-use crate::report::hook::{Author, Fact, Record};
+use crate::report::hook::{HookEvent, HookRecord, RecordAuthor};
 
 /// The candidates for the best weights: the distance from the best value, and the weights.
-type Kept = Option<Vec<(usize, u64)>>;
+type KeptCandidates = Option<Vec<(usize, u64)>>;
 
 /// Plays a story, and asks for each pair as early as it can. A number is milliseconds, `train` changes the weights unseen, and `step` seen.
 /// The weights count their changes, and lines have that number as their epoch. Returns the weights and the pair of each save, and the
 /// candidates.
-fn play(story: &str, has_objective: bool, best: u64) -> (Vec<(u64, Pair)>, Kept) {
-    let mut timeline = Timeline::default();
-    let mut candidates = Rivals::new(Goal::Minimize);
+fn play(
+    story: &str,
+    has_objective: bool,
+    best: u64,
+) -> (Vec<(u64, CheckpointPairing)>, KeptCandidates) {
+    let mut timeline = TrainingTimeline::default();
+    let mut candidates = CheckpointCandidates::new(Goal::Minimize);
     timeline.has_objective = has_objective;
     timeline.read_until = Duration::MAX;
     let mut time = Duration::ZERO;
     let mut weights = 0;
-    let mut saves = Vec::<(u64, Moment)>::new();
+    let mut saves = Vec::<(u64, SaveTiming)>::new();
     let mut pairs = Vec::new();
     for word in story.split_whitespace().chain(["end"]) {
         time += Duration::from_millis(word.parse().unwrap_or(1));
         weights += u64::from(["train", "step"].contains(&word));
         match word {
-            "step" => timeline.add_record(&Record {
-                author: Author {
+            "step" => timeline.add_record(&HookRecord {
+                author: RecordAuthor {
                     steps: weights,
-                    ..Author::default()
+                    ..RecordAuthor::default()
                 },
                 time,
-                fact: Fact::Step,
+                fact: HookEvent::Step,
             }),
             "save" => saves.push((
                 weights,
-                Moment {
+                SaveTiming {
                     start: time,
                     end: time,
                     steps_and_site: Some((timeline.step_count(), 0)),
                 },
             )),
             "loss" | "head" => {
-                let line = Evaluation {
+                let line = ReportedEvaluation {
                     time,
                     may_be_late: false,
                     position: Position {
@@ -82,9 +86,9 @@ fn play(story: &str, has_objective: bool, best: u64) -> (Vec<(u64, Pair)>, Kept)
     (pairs, candidates.finish(true))
 }
 
-fn epoch_of(pair: &Pair) -> Option<u64> {
+fn epoch_of(pair: &CheckpointPairing) -> Option<u64> {
     match pair.position {
-        Place::At(evaluation) => Some(evaluation.position.epoch),
+        PairedPosition::At(evaluation) => Some(evaluation.position.epoch),
         _ => None,
     }
 }

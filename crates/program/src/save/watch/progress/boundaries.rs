@@ -4,22 +4,22 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::super::listing::Listing;
-use super::super::ranks::{self, Ranks};
-use super::save::{CopyState, Save};
-use super::{Complete, Progress, REWRITE_PAUSE_MIN};
+use super::super::listing::CheckpointListing;
+use super::super::ranks::{self, RankEvidence};
+use super::save::{PendingSave, SaveCopyState};
+use super::{CompletedSave, REWRITE_PAUSE_MIN, SaveTracker};
 
 /// Processes that save together begin within this time, even if the first process reports a value meanwhile.
 const RANK_DELAY_MAX: Duration = Duration::from_millis(250);
 
-impl Progress {
+impl SaveTracker {
     /// Ends the pending save if the change belongs to the next save.
     pub(super) fn end_save(
         &mut self,
-        listing: &Listing,
+        listing: &CheckpointListing,
         now: Duration,
         is_prefix: impl Fn(&Path) -> bool,
-    ) -> Option<Complete> {
+    ) -> Option<CompletedSave> {
         let save = self
             .save
             .as_ref()
@@ -30,14 +30,14 @@ impl Progress {
             None => true,
             Some(old) if old == new => false,
             Some(old) => {
-                let is_appended =
-                    new.bytes > old.bytes && (save.copy == CopyState::Missing || is_prefix(path));
+                let is_appended = new.bytes > old.bytes
+                    && (save.copy == SaveCopyState::Missing || is_prefix(path));
                 // A new link or mode changes only the time of the inode.
                 let is_same = (new.bytes, new.modified) == (old.bytes, old.modified);
                 let is_opened = old.bytes == 0 && save.is_emptied(&self.before, &self.current);
                 // A write sets the time before the size, and some formats go back to fill in a header.
                 let is_touched = new.bytes == old.bytes
-                    && save.copy == CopyState::Missing
+                    && save.copy == SaveCopyState::Missing
                     && save.intact.is_none()
                     && self.extra_files.last_value < old.changed;
                 let goes_on = is_appended || is_same || is_opened || is_touched;
@@ -51,9 +51,9 @@ impl Progress {
         let has_other = other.is_some();
         let is_part = match other.and_then(|path| ranks::compare(&save.path, path, self.processes))
         {
-            Some(Ranks::Named) => true,
+            Some(RankEvidence::Named) => true,
             // If a value lies between the two paths, the paths are the checkpoints of the first epochs.
-            Some(Ranks::Possible) => {
+            Some(RankEvidence::Possible) => {
                 !self.timeline.has_any_after(save.start)
                     || now.saturating_sub(save.end) < RANK_DELAY_MAX
             }
@@ -78,7 +78,7 @@ impl Progress {
             || self.looks_finished(save);
         // One process may train on and save alone after the others have been ended.
         let lacks_part = self.is_signalled && save.parts.len() < self.last_parts.len();
-        let is_copied = save.copy == CopyState::Checked || save.intact.is_some();
+        let is_copied = save.copy == SaveCopyState::Checked || save.intact.is_some();
         if is_copied && was_watched && !lacks_part {
             return self.complete((!is_certain).then_some(now));
         }
@@ -87,7 +87,7 @@ impl Progress {
     }
 
     /// Begins a save, or notes that the pending save has changed.
-    pub(super) fn continue_save(&mut self, listing: &Listing, now: Duration) {
+    pub(super) fn continue_save(&mut self, listing: &CheckpointListing, now: Duration) {
         let earlier = self.save.take();
         let Some(newest) = listing.newest_changed(&self.before) else {
             return;
@@ -97,7 +97,7 @@ impl Progress {
         parts.retain(|part| *part == newest || compare(part).is_some());
         // The program continues from the part of the first process, if that is known.
         let first = parts.first().copied();
-        let first = first.filter(|first| compare(first) == Some(Ranks::Named));
+        let first = first.filter(|first| compare(first) == Some(RankEvidence::Named));
         let path = first.unwrap_or(newest);
         let files = self.current.iter();
         let files = files.filter(|(file, fingerprint)| {
@@ -137,12 +137,12 @@ impl Progress {
             .map(|fingerprint| fingerprint.changed)
             .max();
         let next_end =
-            |save: &Save| save.next_end(last_part_change, any.unwrap_or(last_part_change));
+            |save: &PendingSave| save.next_end(last_part_change, any.unwrap_or(last_part_change));
         let (end, has_paused) = timed.map_or((last_part_change, false), next_end);
         let parts: Vec<PathBuf> = parts.iter().map(|part| part.to_path_buf()).collect();
         let is_interrupted = earlier.as_ref().is_some_and(|save| save.is_interrupted);
         let same = earlier.filter(|save| save.parts == parts);
-        self.save = Some(Save {
+        self.save = Some(PendingSave {
             path: path.to_owned(),
             parts,
             start,
@@ -150,7 +150,7 @@ impl Progress {
             has_times,
             has_paused,
             seen: now,
-            copy: CopyState::Missing,
+            copy: SaveCopyState::Missing,
             intact: same.and_then(|save| save.intact),
             is_settled: false,
             was_whole: false,

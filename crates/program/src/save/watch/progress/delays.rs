@@ -5,21 +5,21 @@
 
 use std::time::Duration;
 
-use super::super::pairing::Place;
+use super::super::pairing::PairedPosition;
 use super::super::ranks;
-use super::super::timeline::Moment;
-use super::Progress;
-use super::save::Save;
-use crate::folder::Delays;
+use super::super::timeline::SaveTiming;
+use super::SaveTracker;
+use super::save::PendingSave;
+use crate::folder::CheckpointDelays;
 
 /// How long a checkpoint waits for the part of another process, or for an extra file, that has not been begun.
 pub(super) const LATE_FILE_MAX: Duration = Duration::from_secs(60);
 /// The first checkpoint waits up to this many times as long as the program has taken to reach that checkpoint, and at most `LATE_FILE_MAX`.
 const FIRST_WAIT_FACTOR: u32 = 10;
 
-impl Progress {
+impl SaveTracker {
     /// `delays`: the delays stored with the checkpoint from which the program continues.
-    pub fn with_delays(mut self, delays: Option<Delays>) -> Progress {
+    pub fn with_delays(mut self, delays: Option<CheckpointDelays>) -> SaveTracker {
         if let Some(delays) = delays {
             self.extra_files.add_delay(delays.further);
             self.validation = delays.validation;
@@ -30,8 +30,8 @@ impl Progress {
     }
 
     /// What the next start must know. `None` until a checkpoint has had its value.
-    pub fn delays(&self) -> Option<Delays> {
-        self.knows_delays.then(|| Delays {
+    pub fn delays(&self) -> Option<CheckpointDelays> {
+        self.knows_delays.then(|| CheckpointDelays {
             further: self.extra_files.longest_delay(),
             validation: self.validation,
         })
@@ -57,18 +57,18 @@ impl Progress {
     }
 
     /// Whether the program seems to validate what it has saved, as it did before.
-    pub(super) fn is_validating(&self, save: &Save) -> bool {
+    pub(super) fn is_validating(&self, save: &PendingSave) -> bool {
         let is_due = |usual| self.last_scan < save.seen + usual * 2;
         self.validation.is_some_and(is_due) && !self.timeline.has_any_after(save.start)
     }
 
     /// Whether this is the first checkpoint, and its value may still come.
-    fn may_validate_first(&self, save: &Save) -> bool {
+    fn may_validate_first(&self, save: &PendingSave) -> bool {
         !self.has_trained && self.timeline.may_report_first(save.end)
     }
 
     /// For how long after the save's last change more files are expected.
-    pub(super) fn late_file_wait(&self, save: &Save) -> Duration {
+    pub(super) fn late_file_wait(&self, save: &PendingSave) -> Duration {
         // Until the first checkpoint, only the name shows that each process may write a part.
         let parts = match self.last_parts.len() {
             0 if ranks::is_named(&save.path) => self.processes as usize,
@@ -83,19 +83,19 @@ impl Progress {
         }
     }
 
-    fn first_wait(&self, save: &Save) -> Duration {
+    fn first_wait(&self, save: &PendingSave) -> Duration {
         let lead = save.start.saturating_sub(self.timeline.started);
         lead.saturating_mul(FIRST_WAIT_FACTOR).min(LATE_FILE_MAX)
     }
 
     /// Must be called for each complete checkpoint.
-    pub(super) fn learn(&mut self, save: Moment, position: Place) {
+    pub(super) fn learn(&mut self, save: SaveTiming, position: PairedPosition) {
         // A checkpoint between two evaluations says nothing about the validation at the end of an epoch.
-        if let Place::At(evaluation) = position {
+        if let PairedPosition::At(evaluation) = position {
             self.validation = evaluation.time.checked_sub(save.end);
             self.knows_delays = true;
         }
-        self.has_trained |= position != Place::Start;
+        self.has_trained |= position != PairedPosition::Start;
     }
 }
 

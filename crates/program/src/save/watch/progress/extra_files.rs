@@ -8,7 +8,7 @@ const SAME_SAVE: Duration = Duration::from_millis(250);
 
 /// Measures the delay between a checkpoint and the extra files, which match the later patterns of `checkpoint.files`.
 #[derive(Default)]
-pub(super) struct Further {
+pub(super) struct ExtraFileDelays {
     /// The last change of a checkpoint.
     last_checkpoint_change: Option<Duration>,
     /// The first and the last change of extra files since then.
@@ -22,7 +22,7 @@ pub(super) struct Further {
     pub last_value: Duration,
 }
 
-impl Further {
+impl ExtraFileDelays {
     pub fn add_change(&mut self, now: Duration) {
         self.extra_changes.get_or_insert(now..now).end = now;
     }

@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use super::super::pairing::{Pair, Place, pair};
-use super::super::timeline::Moment;
-use super::{Progress, REWRITE_PAUSE_MIN};
+use super::super::pairing::{CheckpointPairing, PairedPosition, pair};
+use super::super::timeline::SaveTiming;
+use super::{REWRITE_PAUSE_MIN, SaveTracker};
 
 /// A save that is complete or was given up, and waits to be paired with an evaluation.
-pub(super) struct Ended {
-    pub timing: Moment,
+pub(super) struct EndedSave {
+    pub timing: SaveTiming,
     pub is_copied: bool,
     /// Set if the files were overwritten so soon that both writes may be one save. The save then only counts if a value came before
     /// this time.
     pub overwritten: Option<Duration>,
 }
 
-impl Progress {
+impl SaveTracker {
     /// The timing of the pending save.
-    pub(super) fn timing(&self) -> Option<Moment> {
-        let seen = self.save.as_ref().map(|save| Moment {
+    pub(super) fn timing(&self) -> Option<SaveTiming> {
+        let seen = self.save.as_ref().map(|save| SaveTiming {
             start: save.start,
             end: save.end,
             steps_and_site: None,
@@ -27,8 +27,8 @@ impl Progress {
     }
 
     /// Gives up the pending save.
-    pub fn skip(&mut self, timing: Option<Moment>) {
-        self.ended.extend(timing.map(|timing| Ended {
+    pub fn skip(&mut self, timing: Option<SaveTiming>) {
+        self.ended.extend(timing.map(|timing| EndedSave {
             timing,
             is_copied: false,
             overwritten: None,
@@ -38,8 +38,8 @@ impl Progress {
     }
 
     /// The oldest save that has ended, once its position is known. A save that does not count has no pair.
-    pub fn take_pair(&mut self, now: Duration) -> Option<(Moment, Option<Pair>)> {
-        let Ended {
+    pub fn take_pair(&mut self, now: Duration) -> Option<(SaveTiming, Option<CheckpointPairing>)> {
+        let EndedSave {
             timing,
             is_copied,
             overwritten,
@@ -81,7 +81,7 @@ impl Progress {
             && next.is_some_and(|next| next.start >= timing.end + REWRITE_PAUSE_MIN);
         if counts
             || is_separate
-            || matches!(pairing.position, Place::At(evaluation) if evaluation.time > timing.end)
+            || matches!(pairing.position, PairedPosition::At(evaluation) if evaluation.time > timing.end)
         {
             self.timeline.add_pair(timing, &pairing);
             self.learn(timing, pairing.position);

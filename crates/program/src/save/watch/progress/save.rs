@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::super::listing::{Files, Stamp};
+use super::super::listing::{FileFingerprint, FingerprintsByPath};
 
 /// An extra file that is begun within this time after the checkpoint belongs to the same save.
 const EXTRA_FILE_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// A save that has begun, and is not known to be complete.
-pub(super) struct Save {
+pub(super) struct PendingSave {
     pub path: PathBuf,
     /// `path`, and the files or folders that other processes write beside it.
     pub parts: Vec<PathBuf>,
@@ -22,9 +22,9 @@ pub(super) struct Save {
     pub has_paused: bool,
     /// When the files were first seen as they are now.
     pub seen: Duration,
-    pub copy: CopyState,
+    pub copy: SaveCopyState,
     /// Set while the copy is whole, although extra files such as `best.pt` have changed since the copy was checked.
-    pub intact: Option<Intact>,
+    pub intact: Option<IntactCopy>,
     /// Whether the save looks finished and has been quiet, so that only the value is missing.
     pub is_settled: bool,
     /// Whether the save was seen closed and like the previous save, while the program was still undisturbed.
@@ -33,17 +33,17 @@ pub(super) struct Save {
     pub is_interrupted: bool,
 }
 
-impl Save {
+impl PendingSave {
     pub fn has(&self, file: &Path) -> bool {
         self.parts.iter().any(|part| file.starts_with(part))
     }
 
     /// Whether the save has no content, or a file that has lost its content. Opening a large file for writing empties it long before the
     /// process is seen to have it open. `before`: the files after the last save.
-    pub fn is_emptied(&self, before: &Files, current: &Files) -> bool {
+    pub fn is_emptied(&self, before: &FingerprintsByPath, current: &FingerprintsByPath) -> bool {
         let mut files = current.iter().filter(|(path, _)| self.has(path));
         // An extra file may stay empty, so it only counts while it still has its old time.
-        let is_opened = |(path, new): (&PathBuf, &Stamp)| {
+        let is_opened = |(path, new): (&PathBuf, &FileFingerprint)| {
             let old = before
                 .get(path)
                 .filter(|old| old.bytes > 0 && new.bytes == 0);
@@ -55,7 +55,8 @@ impl Save {
     /// The new `end` and `has_paused` after a change. `in_parts` and `in_all`: the last change of the parts, and of all files.
     pub fn next_end(&self, in_parts: Duration, in_all: Duration) -> (Duration, bool) {
         // Without a copy, some file has been open all the time.
-        let goes_on = self.copy == CopyState::Missing || in_all <= self.end + EXTRA_FILE_DELAY_MAX;
+        let goes_on =
+            self.copy == SaveCopyState::Missing || in_all <= self.end + EXTRA_FILE_DELAY_MAX;
         if in_parts > self.end {
             (in_parts, false)
         } else if goes_on && !self.has_paused {
@@ -66,14 +67,14 @@ impl Save {
     }
 
     /// Notes whether the copy is still whole, when the files change from `old` to `new`.
-    pub fn check_extra_files(&mut self, old: &Files, new: &Files) {
+    pub fn check_extra_files(&mut self, old: &FingerprintsByPath, new: &FingerprintsByPath) {
         match self.copy {
-            CopyState::Missing => return,
-            CopyState::Made => {}
-            CopyState::Checked => {
+            SaveCopyState::Missing => return,
+            SaveCopyState::Made => {}
+            SaveCopyState::Checked => {
                 let since = self.intact.as_ref().map_or(self.seen, |copy| copy.since);
                 let files = old.clone();
-                self.intact = Some(Intact { since, files });
+                self.intact = Some(IntactCopy { since, files });
             }
         }
         let Some(intact) = &self.intact else {
@@ -91,7 +92,7 @@ impl Save {
     }
 
     /// Must be called if the save goes on after such a change. If a part of the save has changed, the copy is incomplete.
-    pub fn check_parts(&mut self, old: &Files, new: &Files) {
+    pub fn check_parts(&mut self, old: &FingerprintsByPath, new: &FingerprintsByPath) {
         let mut paths = old.keys().chain(new.keys());
         if paths.any(|path| self.has(path) && old.get(path) != new.get(path)) {
             self.intact = None;
@@ -100,16 +101,16 @@ impl Save {
 }
 
 /// Records a copy that is still whole, although extra files have changed since the copy was checked.
-pub(super) struct Intact {
+pub(super) struct IntactCopy {
     /// When the parts were first seen as they are now.
     pub since: Duration,
     /// The files when the copy was last checked.
-    files: Files,
+    files: FingerprintsByPath,
 }
 
 /// How far the copying of a pending save has got.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum CopyState {
+pub(super) enum SaveCopyState {
     Missing,
     Made,
     /// The files were still the same afterwards.

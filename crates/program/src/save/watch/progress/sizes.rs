@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::super::listing::Files;
+use super::super::listing::FingerprintsByPath;
 
 /// What transformers and `torch.distributed.checkpoint` write last.
 const LAST_FILES: [&str; 2] = ["trainer_state.json", ".metadata"];
 
 /// The sizes of the files that a save has written, by their paths within the checkpoint.
-pub(super) type Sizes = BTreeMap<PathBuf, u64>;
+pub(super) type SaveFileSizes = BTreeMap<PathBuf, u64>;
 
 /// Whether a save has all files of the last save, and about the same size. Without a last save, only a single file or a folder with
 /// one of `LAST_FILES` looks finished.
-pub(super) fn look_finished(sizes: &Sizes, last: Option<&Sizes>) -> bool {
+pub(super) fn look_finished(sizes: &SaveFileSizes, last: Option<&SaveFileSizes>) -> bool {
     let has = |name: &str| sizes.get(Path::new(name)).is_some_and(|bytes| *bytes > 0);
-    let total = |sizes: &Sizes| sizes.values().sum::<u64>();
-    let is_like = |last: &Sizes| {
+    let total = |sizes: &SaveFileSizes| sizes.values().sum::<u64>();
+    let is_like = |last: &SaveFileSizes| {
         last.keys().all(|name| sizes.contains_key(name))
             && total(sizes) >= total(last) - total(last) / 100
     };
@@ -25,7 +25,12 @@ pub(super) fn look_finished(sizes: &Sizes, last: Option<&Sizes>) -> bool {
 }
 
 /// The files of the other parts are listed under the number of the part, since the part's name may differ in the next save.
-pub(super) fn sizes(before: &Files, after: &Files, checkpoint: &Path, parts: &[PathBuf]) -> Sizes {
+pub(super) fn sizes(
+    before: &FingerprintsByPath,
+    after: &FingerprintsByPath,
+    checkpoint: &Path,
+    parts: &[PathBuf],
+) -> SaveFileSizes {
     let mut sizes = written(before, after, checkpoint);
     let other_parts = parts.iter().filter(|part| *part != checkpoint);
     for (number, part) in other_parts.enumerate() {
@@ -36,7 +41,11 @@ pub(super) fn sizes(before: &Files, after: &Files, checkpoint: &Path, parts: &[P
     sizes
 }
 
-fn written(before: &Files, after: &Files, checkpoint: &Path) -> Sizes {
+fn written(
+    before: &FingerprintsByPath,
+    after: &FingerprintsByPath,
+    checkpoint: &Path,
+) -> SaveFileSizes {
     let files = after
         .iter()
         .filter(|(path, fingerprint)| before.get(*path) != Some(*fingerprint));

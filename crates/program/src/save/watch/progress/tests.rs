@@ -1,7 +1,7 @@
 use bonfire_runtime::executor::trial::Position;
 
-use super::super::listing::Stamp;
-use super::super::pairing::Place;
+use super::super::listing::FileFingerprint;
+use super::super::pairing::PairedPosition;
 use super::*;
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(25);
@@ -14,15 +14,16 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(25);
 /// `late` a value from 150 ms ago. `best` is an extra file. `restored` makes the files so far the checkpoint from which the program
 /// continues. `open` and `closed` say whether a file is open for writing. `stale` lists the files now for the next scan.
 #[track_caller]
-pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
+pub(super) fn check(story: &str, expected: &[&str]) -> SaveTracker {
     let timeline = || {
-        let mut timeline = Timeline::default();
+        let mut timeline = TrainingTimeline::default();
         timeline.has_objective = true;
         timeline.read_until = Duration::MAX;
         timeline
     };
-    let mut progress = Progress::new(Files::new(), None, timeline()).with_processes(2);
-    let mut files = Files::new();
+    let mut progress =
+        SaveTracker::new(FingerprintsByPath::new(), None, timeline()).with_processes(2);
+    let mut files = FingerprintsByPath::new();
     let mut now = Duration::from_secs(1_000);
     let mut step = 0;
     let mut epoch = 0;
@@ -32,32 +33,33 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
     let mut copy = Vec::new();
     let mut found = Vec::new();
     let mut waiting = Vec::new();
-    let mut show = |progress: &mut Progress, complete: Option<Complete>, copy: &[u64], now| {
-        waiting.extend(complete.map(|complete| {
-            (
-                complete.timing,
-                format!("{} {copy:?}", complete.path.display()),
-            )
-        }));
-        while let Some((timing, pair)) = progress.take_pair(now) {
-            let position = pair.map(|pair| match pair.position {
-                Place::At(at) => format!("at {}", at.position.step),
-                Place::After(step) => format!("after {}", step.unwrap_or(0)),
-                Place::Start => "untrained".to_owned(),
-            });
-            let own = waiting.iter().find(|own| own.0 == timing);
-            found.extend(
-                own.zip(position)
-                    .map(|(own, position)| format!("{} {position}", own.1)),
-            );
-        }
-    };
+    let mut show =
+        |progress: &mut SaveTracker, complete: Option<CompletedSave>, copy: &[u64], now| {
+            waiting.extend(complete.map(|complete| {
+                (
+                    complete.timing,
+                    format!("{} {copy:?}", complete.path.display()),
+                )
+            }));
+            while let Some((timing, pair)) = progress.take_pair(now) {
+                let position = pair.map(|pair| match pair.position {
+                    PairedPosition::At(at) => format!("at {}", at.position.step),
+                    PairedPosition::After(step) => format!("after {}", step.unwrap_or(0)),
+                    PairedPosition::Start => "untrained".to_owned(),
+                });
+                let own = waiting.iter().find(|own| own.0 == timing);
+                found.extend(
+                    own.zip(position)
+                        .map(|(own, position)| format!("{} {position}", own.1)),
+                );
+            }
+        };
     for word in story.split_whitespace() {
         now += Duration::from_millis(1);
         if let Some((name, bytes)) = word.split_once(['=', '+']) {
             appended = word.contains('+');
             let old = files.get(Path::new(name)).filter(|_| appended);
-            let fingerprint = Stamp {
+            let fingerprint = FileFingerprint {
                 inode: 1,
                 bytes: old.map_or(0, |old| old.bytes) + bytes.parse::<u64>().unwrap(),
                 modified: now,
@@ -75,7 +77,7 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
             let time = now.saturating_sub(Duration::from_millis(150) * u32::from(word == "late"));
             step += 1;
             epoch += u64::from(word != "again");
-            progress.add_evaluation(Evaluation {
+            progress.add_evaluation(ReportedEvaluation {
                 time,
                 position: Position {
                     step,
@@ -99,7 +101,7 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
             progress.timeline.started = now;
         } else if word == "restored" {
             let parts: Vec<PathBuf> = files.keys().cloned().collect();
-            progress = Progress::new(files.clone(), Some((&parts[0], &parts)), timeline())
+            progress = SaveTracker::new(files.clone(), Some((&parts[0], &parts)), timeline())
                 .with_processes(2)
                 .with_delays(progress.delays());
         } else if word == "open" || word == "closed" {
@@ -114,11 +116,11 @@ pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
         } else {
             let tops = files.keys().filter(|path| !path.ends_with("best"));
             let tops = tops.map(|path| path.iter().take(1).collect());
-            let listing = Listing {
+            let listing = CheckpointListing {
                 checkpoints: tops.collect(),
                 files: stale.take().unwrap_or_else(|| files.clone()),
                 lacks_further: story.contains("best=") && !files.contains_key(Path::new("best")),
-                ..Listing::default()
+                ..CheckpointListing::default()
             };
             let end = now + Duration::from_millis(word.parse().unwrap());
             while now < end {
