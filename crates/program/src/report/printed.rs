@@ -68,7 +68,7 @@ impl PrintedMetricsRecorder {
     /// `needs_times`: whether to record the line's time. The file's reader may be busy for a whole epoch, and also recognises printed
     /// lines by the time.
     pub fn record(&mut self, line: &str, file: &mut File, needs_times: bool) -> io::Result<()> {
-        for (text, mut lines) in self.read_all(line) {
+        for (text, mut lines) in self.parse_line(line) {
             if needs_times {
                 let note = match self.hook.as_ref().and_then(|hook| hook.time_of_line(&text)) {
                     Some(time) => json!({ "bonfire": { "printed": time } }),
@@ -95,8 +95,9 @@ impl PrintedMetricsRecorder {
         Ok(self.time)
     }
 
-    /// The texts with metrics or a new position that count after this line of the output, each with its lines for the metrics file.
-    fn read_all(&mut self, line: &str) -> Vec<(String, String)> {
+    /// Takes a line of the output. Returns each printed text that now counts, paired with its JSON lines for the metrics file.
+    /// Such a text has metrics or a new position.
+    fn parse_line(&mut self, line: &str) -> Vec<(String, String)> {
         if self.metrics.is_empty() {
             return Vec::new();
         }
@@ -185,7 +186,7 @@ impl PrintedMetricsRecorder {
         } else if position == self.position {
             return (!lines.is_empty()).then_some(lines);
         }
-        // An empty line says that the values of the objective are final. The position stays, since their checkpoint may still come.
+        // An empty object says that the values of the objective are final. The position stays, since their checkpoint may still come.
         if !values.is_empty() || self.objective.is_empty() {
             values.extend(self.position.clone());
         }
@@ -282,7 +283,7 @@ mod tests {
 
     impl PrintedMetricsRecorder {
         fn read(&mut self, line: &str) -> Option<String> {
-            Some(self.read_all(line).pop()?.1)
+            Some(self.parse_line(line).pop()?.1)
         }
     }
 

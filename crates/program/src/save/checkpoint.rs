@@ -24,7 +24,7 @@ pub struct CheckpointPosition {
     pub value: Option<f64>,
 }
 
-/// A checkpoint whose files are not written yet.
+/// A checkpoint that the program has saved, and that is not handed to the agent yet.
 pub struct PendingCheckpoint {
     id: AttemptId,
     manifest: CheckpointManifest,

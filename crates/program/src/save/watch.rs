@@ -387,19 +387,19 @@ impl WatcherThread {
         let is_alive = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
         let has_no_failed_writer =
             self.writers.iter().all(is_alive) || self.others.has_first_ended_well();
-        let may_wait = is_running && has_no_failed_writer && !self.others.misses_member();
+        let trusts_quiet_time = is_running && has_no_failed_writer && !self.others.misses_member();
         let copies = &self.copies;
         let others = &self.others;
         if let Some(complete) = self.progress.scan(
             &self.listing,
             now(),
             |path| copies.is_prefix(path, others),
-            may_wait,
+            trusts_quiet_time,
         ) {
             self.take_snapshot(complete);
         } else if let Some(status) = status {
             if self.progress.pending().is_none()
-                && (status.is_over || status.has_stepped)
+                && (status.has_next_save || status.has_stepped)
                 && !status.is_unfinished
             {
                 // The script has opened a file without changing it, or has deleted its save.

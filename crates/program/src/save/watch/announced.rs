@@ -125,7 +125,7 @@ impl WatcherThread {
     pub(super) fn complete_ended_saves(&mut self, is_running: bool) {
         let mut last = None;
         while let Some(status) = self.announced_save().filter(|status| {
-            (status.is_over || status.has_stepped)
+            (status.has_next_save || status.has_stepped)
                 && !status.is_unfinished
                 && last != Some(status.timing)
         }) {

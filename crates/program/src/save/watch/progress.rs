@@ -186,17 +186,17 @@ impl SaveTracker {
     /// Handles the listing of a scan at `now`.
     ///
     /// - `is_prefix`: whether a file that has grown still begins with its copy.
-    /// - `may_wait`: whether a time without changes suggests a complete save. False if a process that was writing has ended.
+    /// - `trusts_quiet_time`: whether a time without changes suggests a complete save. False if a process that was writing has ended.
     pub fn scan(
         &mut self,
         listing: &CheckpointListing,
         now: Duration,
         is_prefix: impl Fn(&Path) -> bool,
-        may_wait: bool,
+        trusts_quiet_time: bool,
     ) -> Option<CompletedSave> {
         self.lacks_further = listing.lacks_further;
         let complete = if listing.files == self.current {
-            self.check_unchanged(now, may_wait)
+            self.check_unchanged(now, trusts_quiet_time)
         } else {
             match listing.newest_changed(&self.current) {
                 Some(_) => self
@@ -267,7 +267,7 @@ impl SaveTracker {
         Some(complete)
     }
 
-    fn check_unchanged(&mut self, now: Duration, may_wait: bool) -> Option<CompletedSave> {
+    fn check_unchanged(&mut self, now: Duration, trusts_quiet_time: bool) -> Option<CompletedSave> {
         let save = self
             .save
             .as_mut()
@@ -280,7 +280,7 @@ impl SaveTracker {
             None => QUIET,
         };
         let needed = needed.max(self.late_file_wait(save));
-        let looks_whole = may_wait && !self.is_signalled && self.looks_finished(save);
+        let looks_whole = trusts_quiet_time && !self.is_signalled && self.looks_finished(save);
         let save = self.save.as_mut()?;
         save.is_settled |= looks_whole && quiet >= needed;
         save.was_whole |= looks_whole && self.last_sizes.is_some();
@@ -289,11 +289,11 @@ impl SaveTracker {
         let mut is_settled = save.is_settled;
         if let Some(status) = self.announced_save {
             let lacks_part = save.parts.len() < self.last_parts.len();
-            let may_grow = status.may_grow && !status.is_over && !self.looks_finished(save);
+            let may_grow = status.may_grow && !status.has_next_save && !self.looks_finished(save);
             if status.is_unfinished || may_grow || (lacks_part && self.is_signalled) {
                 return None;
             }
-            if status.is_over || (status.has_stepped && !lacks_part) {
+            if status.has_next_save || (status.has_stepped && !lacks_part) {
                 return self.complete(None);
             }
             // The next step will tell, unless the training is over.

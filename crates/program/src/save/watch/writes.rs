@@ -1,4 +1,6 @@
 //! Groups the writes that the hook announces into saves, and says when a save is over. No I/O.
+//!
+//! A job here is a background thread of the program, or a task in the program's thread pool.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use crate::report::hook::{AnnouncedWrite, FileChangeKind, HookEvent, HookRecord,
 /// A save that is not complete when so many later saves have begun is given up.
 const OPEN_MAX: usize = 4;
 
-/// Identifies a process by the rank of its member and its process ID.
+/// Identifies a process among all workers of an attempt: the worker's rank, and the process ID.
 type MemberProcessId = (usize, u32);
 
 /// The first write of a process in a save.
@@ -36,7 +38,7 @@ pub(super) struct AnnouncedSaveStatus {
     /// Whether the writers have begun the next step.
     pub has_stepped: bool,
     /// Whether the next save has begun.
-    pub is_over: bool,
+    pub has_next_save: bool,
 }
 
 /// The announced writes that make up one save, and the processes and jobs that write.
@@ -51,7 +53,7 @@ struct AnnouncedSave {
     writers: BTreeMap<MemberProcessId, FirstWrite>,
     jobs: BTreeSet<(MemberProcessId, u64)>,
     may_grow: bool,
-    is_over: bool,
+    has_next_save: bool,
 }
 
 /// The announced saves that are not complete yet. Decides to which save each write belongs.
@@ -65,8 +67,9 @@ pub(super) struct AnnouncedSaveQueue {
     open: VecDeque<AnnouncedSave>,
     last_start: Duration,
     is_last_in_background: bool,
-    /// The steps of the processes that train, and of the running jobs at their start.
+    /// The steps of the processes that train.
     steps: BTreeMap<MemberProcessId, u64>,
+    /// For each running job: the steps of its process when the job started.
     jobs: BTreeMap<(MemberProcessId, u64), u64>,
     /// For each call site that has written checkpoints: the start of the site's first save.
     sites: BTreeMap<i64, Duration>,
@@ -113,7 +116,7 @@ impl AnnouncedSaveQueue {
             may_grow: save.may_grow || self.jobs.iter().any(is_helper),
             has_stepped: !save.may_grow
                 && writers.all(|(process, first)| self.steps.get(process) > Some(&first.steps)),
-            is_over: save.is_over,
+            has_next_save: save.has_next_save,
         })
     }
 
@@ -143,7 +146,7 @@ impl AnnouncedSaveQueue {
         let is_hit = |save: &AnnouncedSave| {
             let is_own = save.jobs.contains(&(author.process, author.job));
             let mut paths = write.path.iter().chain(&write.source);
-            save.is_over
+            save.has_next_save
                 && !is_own
                 && (!save.failed.is_empty() || paths.any(|path| overlaps(&save.checkpoints, path)))
         };
@@ -182,7 +185,7 @@ impl AnnouncedSaveQueue {
         if self.open.back().is_some_and(is_next)
             && let Some(save) = self.open.back_mut()
         {
-            save.is_over = true;
+            save.has_next_save = true;
             // One thread may write all checkpoints.
             save.jobs.remove(&job);
         }
@@ -289,11 +292,12 @@ impl AnnouncedSaveQueue {
         let save_of_job = self.open.iter().position(|save| save.jobs.contains(&job));
         if checkpoint.is_some()
             && save_of_job.is_none()
-            && self.open.back().is_none_or(|save| save.is_over)
+            && self.open.back().is_none_or(|save| save.has_next_save)
         {
             // A thread or process from before the last save, or from before the training, gets its weights at an unknown time.
-            let is_dated = author.began > self.last_start && (author.steps > 0 || step_count == 0);
-            let (start, steps) = match (is_background, is_dated) {
+            let is_time_known =
+                author.began > self.last_start && (author.steps > 0 || step_count == 0);
+            let (start, steps) = match (is_background, is_time_known) {
                 (false, _) => (*time, Some(step_count)),
                 (true, true) => (author.began, Some(author.steps)),
                 (true, false) => (*time, None),
@@ -326,7 +330,7 @@ impl AnnouncedSaveQueue {
             }
         }
         if !is_background
-            && !save.is_over
+            && !save.has_next_save
             && save
                 .writers
                 .get(&author.process)
