@@ -93,8 +93,14 @@ fn hides_parameters(signature: &[TokenTree]) -> bool {
             return false;
         };
         let list: Vec<TokenTree> = list.stream().into_iter().collect();
-        let parameters: Vec<_> = list.split(|token| is_sign(token, ',')).filter(|tokens| !tokens.is_empty()).collect();
-        let is_pattern = |tokens: &&[TokenTree]| matches!(tokens, [names, _, types] if is_tuple(names) && is_tuple(types));
+        let parameters: Vec<_> = list
+            .split(|token| is_sign(token, ','))
+            .filter(|tokens| !tokens.is_empty())
+            .collect();
+        let is_pattern = |tokens: &&[TokenTree]| match tokens {
+            [names, colon, types] => is_tuple(names) && is_sign(colon, ':') && is_tuple(types),
+            _ => false,
+        };
         parameters.len() > 1 && parameters.iter().any(is_pattern)
     })
 }
@@ -156,6 +162,7 @@ fn ordinary_uses_of_tuples_and_bools_are_allowed() {
         "let is_same = (a, b) == (x, y);",
         "match (a, b) { (true, _) => (1, 2), _ if c == true => (3, 4) }",
         "fn from((a, b): (u8, u8)) {}",
+        "proptest! { fn f(seed: u64, (a, b) in (0..9, 0..9)) {} }",
         "// let (a, b) = (x, y);",
     ] {
         assert_clean(check_habits(&SourceFile::new("a.rs", code)));

@@ -257,7 +257,7 @@ impl Leader {
                 worker,
                 sequence,
                 event,
-            } => self.event_waits(time, cluster, worker, (sequence, event)),
+            } => self.event_waits(time, cluster, worker, sequence, event),
             Input::Disconnected { worker } => self.disconnected(time, cluster, worker),
             Input::WorkerEnded { worker } => self
                 .confirm_all_ends(time, cluster, worker)

@@ -338,7 +338,8 @@ impl Leader {
         time: Time,
         cluster: &Cluster,
         worker: WorkerId,
-        (sequence, event): (u64, WorkerEvent),
+        sequence: u64,
+        event: WorkerEvent,
     ) -> Vec<Action> {
         if let Some(contact) = self.contacts.get_mut(&worker) {
             contact.hear(time);
