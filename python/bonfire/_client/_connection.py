@@ -37,16 +37,26 @@ class Connection:
         self, *arguments: str, show: Callable[[Message], None] = show_warning
     ) -> Any:
         """The document that a command prints. Raises LookupError if what it names does not exist."""
-        for _ in range(1 if self.is_remote else 3):
-            call = Call([*self.command, *arguments])
-            code = call.wait(show)
-            # The coordinator of a data directory ends with its sweep. The next command starts its own.
-            if code != UNREACHABLE:
-                break
+        call, code = self.call(*arguments, show=show)
         if code:
             kind = LookupError if code == NOT_FOUND else RuntimeError
             raise kind(call.why_failed())
         return call.document
+
+    def call(
+        self,
+        *arguments: str,
+        show: Callable[[Message], None],
+        may_repeat: Callable[[], bool] = lambda: True,
+    ) -> tuple[Call, int]:
+        """Runs a command to its end, and also returns the exit code."""
+        for _ in range(1 if self.is_remote else 3):
+            call = Call([*self.command, *arguments])
+            code = call.wait(show)
+            # The coordinator of a data directory ends with its sweep. The next command starts its own.
+            if code != UNREACHABLE or not may_repeat():
+                break
+        return call, code
 
     def is_served(self) -> bool:
         """Whether a coordinator runs without a command of this module."""

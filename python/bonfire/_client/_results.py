@@ -14,7 +14,7 @@ from typing import Any, Literal, NamedTuple
 
 from .._runtime._names import keep_pickled_names
 from . import _charts, _frames, _summary, _variables
-from ._command import Call, Message, render, show_warning
+from ._command import Message, render, show_warning
 from ._connection import AnyPath, Connection
 from ._earlier import Record
 from ._progress import Progress
@@ -313,12 +313,18 @@ class Sweep:
         if self._run and self._now()._document["state"] == "running":
             self._run.wait(progress)  # raises the error that has ended the command
 
+        has_begun = False
+
         def show(message: Message) -> None:
+            nonlocal has_begun
             is_progress = message["kind"] == "progress"
+            has_begun |= is_progress
             (progress.show if is_progress else show_warning)(message)
 
-        call = Call([*self._connection.command, "sweep", "watch", self.name])
-        call.wait(show)
+        # A watch that has begun reconnects by itself.
+        call, _ = self._connection.call(
+            "sweep", "watch", self.name, show=show, may_repeat=lambda: not has_begun
+        )
         if call.document is None:
             raise RuntimeError(call.why_failed())
         return self._take(call.document)

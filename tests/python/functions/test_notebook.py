@@ -83,6 +83,20 @@ def test_predicted_classes_equal_their_labels(bonfire, kind):
     assert sweep.predict(frame)["prediction"].equals(frame["y"])
 
 
+def test_waiting_outlasts_a_coordinator_that_ends_before_the_watch_begins(bonfire, tmp_path):
+    sweep = bonfire.load(bonfire.tune(lambda x: x, {"x": [0, 1]}, **GRID).name)
+    # That moment is too short to hit, so the first watch only ends with the exit code that it would have.
+    wrapper = tmp_path / "wrapper"
+    wrapper.write_text(f"""#!/bin/sh
+case "$*" in *"sweep watch"*) mkdir "{tmp_path}/refused" 2>/dev/null && exit 4 ;; esac
+exec "{sweep._connection.command[0]}" "$@"
+""")
+    wrapper.chmod(0o755)
+    sweep._connection.command[0] = str(wrapper)
+    assert values(sweep.wait()) == [0, 1]
+    assert (tmp_path / "refused").exists()
+
+
 def test_a_sweep_runs_in_the_background_and_continues_with_other_steering(bonfire, tmp_path, capsys):
     objective, space = held_at(str(tmp_path / "gate")), {"x": [0, 1, 2]}
     started = []
