@@ -16,6 +16,10 @@ mod sweep;
 mod trial;
 
 /// For custom models, see `docs/reference/your-own-model.md`.
+// In a project with its own model, this dependency keeps Cargo from passing over our patch for a newer version.
+#[cfg(feature = "cuda")]
+use cubecl_llvm as _;
+
 pub use bonfire_worker::{
     About, InputShape, Model, NetInput, OwnMetric, Target, burn, kernels, register,
 };

@@ -1,4 +1,4 @@
-# The Rust examples as outside projects: with kills and counted downloads on four machines, with tch, and compiled for CUDA.
+# The Rust examples as outside projects: with kills and counted downloads on four machines, and with tch.
 # They depend on the last commit of this repository, by its git URL. The machines are network namespaces, which need root and `ip`.
 use_binary
 use_torch

@@ -6,18 +6,13 @@ import re
 import shutil
 import subprocess
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
 from support import needs
+from support.outside_projects import BUILD, build, outside
 from support.paths import ROOT
 from support.rust_programs import RustFleet, by_hand, printed, write_images
-
-# The projects have the profile and the versions of rust/, so that burn is compiled only once.
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "rust")
-PROFILES = "[profile.dev]" + (ROOT / "rust/Cargo.toml").read_text().split("[profile.dev]")[1]
-BUILD = f"CARGO_BUILD_BUILD_DIR='{TARGET}' cargo build --target-dir target"
 
 
 def on(machine):
@@ -42,18 +37,6 @@ def fleet(tmp_path):
             launcher, address = [*on(machine), fleet.binary], f"10.77.0.{machine}"
             fleet.worker(f"m{machine}", "--ports=7500-7501", launcher=launcher, address=address)
         yield fleet
-
-
-def outside(example, folder):
-    shutil.copytree(ROOT / "examples" / example, folder, ignore=shutil.ignore_patterns("target"), dirs_exist_ok=True)
-    manifest = re.sub(r"(?m)^workspace = .*", "", (folder / "Cargo.toml").read_text())
-    (folder / "Cargo.toml").write_text(re.sub(r'path = ".*?"', f'git = "file://{ROOT}"', manifest) + PROFILES)
-    shutil.copy(ROOT / "rust/Cargo.lock", folder)
-    return folder
-
-
-def build(folder, flags=""):
-    subprocess.run(f"{BUILD} {flags}", shell=True, cwd=folder, check=True)
 
 
 def built_by_spec(folder, name):
@@ -124,13 +107,3 @@ def test_a_loop_with_tch_loses_a_machine(fleet, tmp_path, monkeypatch):
     by_hand(tmp_path, [built["product"]], parameters, shards=2)
     assert (tmp_path / "last/weights.safetensors").read_bytes() == (tmp_path / "weights.safetensors").read_bytes()
     assert fleet.starts(trial)[-1] > 0 and fleet.values(trial)[-1] < 0.01
-
-
-def test_the_burn_example_compiles_for_cuda(tmp_path):
-    """With the lines of the manual, which keep the build from downloading LLVM."""
-    lines = re.search(r"(?s)```toml\n\[dependencies]\n(.*?)```", (ROOT / "docs/reference/rust.md").read_text())[1]
-    manifest = outside("burn", tmp_path) / "Cargo.toml"
-    lines = lines.replace("URL of this repository", f"file://{ROOT}")
-    manifest.write_text(manifest.read_text().replace(PROFILES, lines + PROFILES))
-    build(tmp_path, "--features cuda --bin learner")
-    assert b"nvrtcCompileProgram" in (tmp_path / "target/debug/learner").read_bytes()
