@@ -20,26 +20,51 @@ const LAYOUTS: [(&str, &str); 6] = [
     ("lib", "include"),
 ];
 
+/// The file in the folder `nvvm` from which burn's default compiler takes functions such as `exp`. NVRTC does not need the file.
+const LIBDEVICE: &str = "libdevice/libdevice.10.bc";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Toolkit {
     /// Major and minor version of NVRTC.
     pub version: (u32, u32),
     libraries: PathBuf,
     headers: Vec<PathBuf>,
+    /// The folder with [`LIBDEVICE`], for users' burn projects.
+    nvvm: Option<PathBuf>,
 }
 
 /// The complete toolkits of this machine, in the order in which they are tried: the one that a variable names, the wheels in the Python
 /// environment, and those in the usual places.
 pub(super) fn find_all() -> Vec<Toolkit> {
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
-    let named = ["CUDA_PATH", "CUDA_HOME"].into_iter().filter_map(variable);
+    let named: Vec<_> = ["CUDA_PATH", "CUDA_HOME"]
+        .into_iter()
+        .filter_map(variable)
+        .collect();
     let mut usual: Vec<_> = variable("CONDA_PREFIX").into_iter().collect();
     usual.extend(children(Path::new("/usr/local"), "cuda"));
     usual.extend(["/opt/cuda", "/usr"].map(PathBuf::from));
-    let mut found: Vec<Toolkit> = named.flat_map(|root| in_folder(&root)).collect();
-    found.extend(python_folders().iter().flat_map(|folder| in_wheels(folder)));
+    find_in(&named, &python_folders(), &usual)
+}
+
+fn find_in(named: &[PathBuf], packages: &[PathBuf], usual: &[PathBuf]) -> Vec<Toolkit> {
+    let mut found: Vec<Toolkit> = named.iter().flat_map(|root| in_folder(root)).collect();
+    found.extend(packages.iter().flat_map(|folder| in_wheels(folder)));
     found.extend(usual.iter().flat_map(|root| in_folder(root)));
+    // Wheels may lack `nvvm`. By hand, a burn project would find the machine's folder, but with our `CUDA_PATH` burn looks nowhere else.
+    let of_machine = named.iter().chain(usual).find_map(|root| nvvm_in(root));
+    for toolkit in found.iter_mut().filter(|toolkit| toolkit.nvvm.is_none()) {
+        toolkit.nvvm.clone_from(&of_machine);
+    }
     found
+}
+
+/// The second layout is Debian's.
+fn nvvm_in(root: &Path) -> Option<PathBuf> {
+    let folders = ["nvvm", "lib/cuda/nvvm"].map(|name| root.join(name));
+    folders
+        .into_iter()
+        .find(|nvvm| nvvm.join(LIBDEVICE).exists())
 }
 
 /// The folders with Python's packages: those of the environment in which this binary is installed, and those of `python3`.
@@ -59,7 +84,8 @@ fn python_folders() -> Vec<PathBuf> {
 }
 
 fn in_folder(root: &Path) -> Option<Toolkit> {
-    let complete = |(lib, include)| Toolkit::new(root.join(lib), vec![root.join(include)]);
+    let complete =
+        |(lib, include)| Toolkit::new(root.join(lib), vec![root.join(include)], nvvm_in(root));
     LAYOUTS.into_iter().find_map(complete)
 }
 
@@ -69,7 +95,8 @@ fn in_wheels(packages: &Path) -> Vec<Toolkit> {
     let shared = children(&nvidia, "cu1").into_iter();
     let headers = ["cuda_runtime", "cuda_nvcc", "cuda_cccl"];
     let headers = headers.map(|wheel| nvidia.join(wheel).join("include"));
-    let separate = Toolkit::new(nvidia.join("cuda_nvrtc/lib"), headers.into());
+    let nvvm = nvvm_in(&nvidia.join("cuda_nvcc"));
+    let separate = Toolkit::new(nvidia.join("cuda_nvrtc/lib"), headers.into(), nvvm);
     let shared = shared.filter_map(|root| in_folder(&root));
     shared.chain(separate).collect()
 }
@@ -85,7 +112,7 @@ fn children(folder: &Path, prefix: &str) -> Vec<PathBuf> {
 
 impl Toolkit {
     /// `None` if something is missing.
-    fn new(libraries: PathBuf, headers: Vec<PathBuf>) -> Option<Toolkit> {
+    fn new(libraries: PathBuf, headers: Vec<PathBuf>, nvvm: Option<PathBuf>) -> Option<Toolkit> {
         // Only the name of this library has the minor version.
         let prefix = "libnvrtc-builtins.so.";
         let version = children(&libraries, prefix).iter().find_map(|path| {
@@ -96,6 +123,7 @@ impl Toolkit {
             version,
             libraries,
             headers,
+            nvvm,
         };
         let has = |header: &&str| {
             let mut folders = toolkit.headers.iter();
@@ -114,8 +142,8 @@ impl Toolkit {
         (12, 0) <= self.version && self.version <= gpu.driver
     }
 
-    /// Fills `folder` with links in the layout that the tensor library expects: all headers in `include`, and in `lib` NVRTC with the name
-    /// that is tried first.
+    /// Fills `folder` with links in the layout that the tensor library expects: all headers in `include`, in `lib` NVRTC with the name
+    /// that is tried first, and `nvvm`.
     ///
     /// # Errors
     /// Errors of the file system.
@@ -136,6 +164,9 @@ impl Toolkit {
         }
         for library in children(&self.libraries, "libnvrtc-builtins.so.") {
             link(&library, &lib)?;
+        }
+        if let Some(nvvm) = &self.nvvm {
+            link(nvvm, folder)?;
         }
         symlink(std::path::absolute(self.nvrtc())?, lib.join("libnvrtc.so"))
     }
@@ -232,6 +263,41 @@ mod tests {
                 .all(|h| linked.join("include").join(h).exists())
         );
         assert!(linked.join("lib/libnvrtc.so").exists());
+    }
+
+    #[test]
+    fn the_links_do_not_hide_libdevice() {
+        // The first folder of each row must win.
+        for folders in [
+            &["nvidia/cu13/nvvm", "named/nvvm"][..],
+            &["named/nvvm", "usr/nvvm"],
+            &["usr/lib/cuda/nvvm"],
+        ] {
+            let mut files = vec![
+                "nvidia/cu13/lib/libnvrtc.so.13",
+                "nvidia/cu13/lib/libnvrtc-builtins.so.13.0",
+                "nvidia/cu13/include/cuda_runtime.h",
+                "nvidia/cu13/include/crt/mma.h",
+                "nvidia/cu13/include/cuda/std",
+            ];
+            let libraries: Vec<_> = folders
+                .iter()
+                .map(|nvvm| format!("{nvvm}/{LIBDEVICE}"))
+                .collect();
+            files.extend(libraries.iter().map(String::as_str));
+            let root = folder_with(&files);
+            let at = |name: &str| root.path().join(name);
+            let found = find_in(&[at("named")], &[at("")], &[at("usr")]);
+            // A second start replaces the links, and must leave their targets alone.
+            for _ in 0..2 {
+                found[0].link_into(&at("linked")).unwrap();
+            }
+            let linked = at("linked/nvvm/libdevice/libdevice.10.bc");
+            assert_eq!(
+                linked.canonicalize().unwrap(),
+                at(&libraries[0]).canonicalize().unwrap()
+            );
+        }
     }
 
     #[test]
