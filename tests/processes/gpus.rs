@@ -9,13 +9,18 @@ use cluster_tests::procs::wait_for;
 
 use crate::programs::{folder, log_of};
 
-/// A worker that connects to a coordinator. It finds only the GPUs that `variables` describe to the stand-in for NVIDIA's library.
-fn worker(fleet: &Fleet, flags: &[&str], variables: &[(&str, &str)]) -> Child {
+/// Puts the stand-in for NVIDIA's library into the fleet's folder.
+fn build_stand_in(fleet: &Fleet) {
     let mut compiler = Command::new("cc");
     compiler.args(["-std=gnu2x", "-shared", "-fPIC", "-o"]);
     compiler.arg(fleet.dir.path().join("libnvidia-ml.so.1"));
     compiler.arg(repository().join("tests/support/stand_in/nvml.c"));
     assert!(compiler.status().unwrap().success());
+}
+
+/// A worker that connects to a coordinator. It finds only the GPUs that `variables` describe to the stand-in for NVIDIA's library.
+fn worker(fleet: &Fleet, flags: &[&str], variables: &[(&str, &str)]) -> Child {
+    build_stand_in(fleet);
     let address = fleet.address();
     let mut command = fleet.command([&["worker", "--coordinator", &address], flags].concat());
     command.env("LD_LIBRARY_PATH", fleet.dir.path());
@@ -118,4 +123,35 @@ fn each_process_gets_one_mig_slice() {
     worker.kill().unwrap();
     worker.wait().unwrap();
     fleet.stop();
+}
+
+#[test]
+fn a_build_without_cuda_names_the_right_build_once() {
+    let fleet = Fleet::new();
+    build_stand_in(&fleet);
+    let count = |arguments: &[&str], visible: &str, log: &str| {
+        let mut command = fleet.command(arguments);
+        command
+            .env("LD_LIBRARY_PATH", fleet.dir.path())
+            .env("STAND_IN_GPUS", "80,80")
+            .env("CUDA_VISIBLE_DEVICES", visible)
+            .env("BONFIRE_LOG", log);
+        let output = command.output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{stderr}");
+        stderr.matches("--features cuda").count()
+    };
+    let spec = repository().join("configs/regression.yaml");
+    let network = [
+        "run",
+        spec.to_str().unwrap(),
+        "--set=search.limit.trials=1",
+        "--set=train.epochs=6",
+    ];
+    assert_eq!(count(&network, "0,1", "error"), 1);
+    assert_eq!(count(&network, "", "error"), 0);
+    // A program can use the GPUs with any build, so only the worker's log has the advice.
+    let spec = folder(&fleet, "command: ['true']\n", &[]);
+    assert_eq!(count(&["run", &spec], "0,1", "error"), 0);
+    assert_eq!(count(&["run", &spec], "0,1", "bonfire_worker=info"), 1);
 }

@@ -31,6 +31,10 @@ const CUDA_VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR_VISIBLE: &str = "ROCR_VISIBLE_DEVICES";
 const HIP_VISIBLE: &str = "HIP_VISIBLE_DEVICES";
 
+const HAS_CUDA: bool = cfg!(feature = "cuda");
+const BUILD_WITH_CUDA: &str = "this machine has an NVIDIA GPU, but this build has no CUDA for built-in models; \
+to get a build with CUDA, run this in a checkout: cargo install --locked --path cli --features cuda";
+
 /// Which GPUs to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Gpus {
@@ -77,12 +81,14 @@ impl Gpu {
     }
 
     /// Logs the result of its test.
-    pub fn log(&self) {
+    fn log(&self) {
         let device = &self.device;
         let problem = self.support.problem.as_deref();
         match (&self.support.numerics, problem.unwrap_or_default()) {
             (Some(gpu), "") => tracing::info!("built-in models use {device} as {gpu}"),
             (Some(gpu), why) => tracing::warn!("built-in models use {device} as {gpu}: {why}"),
+            // One line for all of these GPUs names the build that is needed.
+            (None, _) if !HAS_GPU && self.is_nvidia() => {}
             // Whoever runs a build for CPUs on this machine needs no warning.
             (None, why) if !HAS_GPU => tracing::info!("built-in models cannot use {device}: {why}"),
             (None, why) => tracing::warn!("built-in models cannot use {device}: {why}"),
@@ -156,6 +162,24 @@ pub async fn find(wanted: &Gpus, folder: &Path) -> Result<Found, String> {
     };
     let gpus = probe.test_all(gpus).await;
     Ok(Found { gpus, driver_error })
+}
+
+/// Logs what built-in models can do with a worker's GPUs.
+pub fn log(gpus: &[Gpu]) {
+    gpus.iter().for_each(Gpu::log);
+    if !HAS_CUDA && gpus.iter().any(Gpu::is_nvidia) {
+        tracing::info!("{BUILD_WITH_CUDA}");
+    }
+}
+
+/// Says how to build with CUDA, if this build lacks CUDA and this process may use an NVIDIA GPU.
+pub async fn advice_on_cuda() -> Option<&'static str> {
+    if HAS_CUDA {
+        return None;
+    }
+    let all = nvidia::list_in_time().await.ok()?;
+    let usable = visible(all, |name| std::env::var(name).ok());
+    (!usable.is_empty()).then_some(BUILD_WITH_CUDA)
 }
 
 /// The GPUs that the environment variables of the worker leave to it.

@@ -134,6 +134,7 @@ pub async fn submit_file(global: &Global, file: &SpecFile, local: LocalArgs) -> 
 async fn submit_to_workers(front: &mut Foreground, file: &SpecFile) -> Result<String, Error> {
     if !file.spec.is_external() {
         front.start_workers(None).await?;
+        front.advise_on_build(&file.spec).await;
         front.check_fit(&file.spec).await?;
     }
     for advice in bonfire_client::sweep::here::advice(file, front.needs_workers().await?) {

@@ -33,7 +33,7 @@ use super::slot::SlotEvents;
 use super::supervisor::{SlotSupervisors, TaskResult};
 use super::unsent::{Unsent, UnsentFile};
 use crate::config::WorkerConfig;
-use crate::gpus::{self, Gpu};
+use crate::gpus;
 
 /// Time between two ticks of the state machine.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -69,7 +69,7 @@ pub async fn run(
             return Ok(WorkerEnd::Drained);
         };
         let found = found.map_err(WorkerError::Refused)?;
-        found.gpus.iter().for_each(Gpu::log);
+        gpus::log(&found.gpus);
         let leave = shutdown.child_token();
         let health = Health::start(&config, &found, &folder.spool, leave.clone())?;
         let info = match &unsent {

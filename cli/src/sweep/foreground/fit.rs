@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::Foreground;
 use crate::connect::local::RETRY_PAUSE;
+use crate::output::hint;
 
 /// Time for local workers to join.
 const JOIN_MAX: Duration = Duration::from_secs(10);
@@ -113,6 +114,19 @@ impl Foreground {
                 return Err(Error::invalid(text).hint(hint));
             }
             return Ok(());
+        }
+    }
+
+    /// Says which build could train a built-in network on this machine's GPU, if the workers of this command cannot.
+    pub async fn advise_on_build(&self, spec: &Spec) {
+        let trains_here = self.workers.is_some() && self.pools.is_none();
+        // Programs, custom models and LibTorch have builds of their own, and trees use no GPU.
+        let could_use_cuda = !fit::needs_special_worker(spec) && !spec.model.is_trees();
+        if trains_here
+            && could_use_cuda
+            && let Some(advice) = bonfire_worker::advice_on_cuda().await
+        {
+            hint(advice);
         }
     }
 
