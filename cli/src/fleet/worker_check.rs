@@ -41,10 +41,14 @@ fn describe(report: &CheckReport) -> String {
     } else {
         "some checks failed"
     };
-    format!(
-        "bonfire {}, {}\n{gpus}\n{result}\n",
-        report.version, report.numerics
-    )
+    let mut machine = format!(
+        "bonfire {}, {}\n{}\n",
+        report.version, report.numerics, report.system
+    );
+    for (name, value) in &report.variables {
+        let _ = writeln!(machine, "{name}={value}");
+    }
+    format!("{machine}{gpus}\n{result}\n")
 }
 
 fn describe_gpu(gpu: &GpuReport) -> String {
@@ -55,6 +59,9 @@ fn describe_gpu(gpu: &GpuReport) -> String {
     ];
     let facts: Vec<String> = facts.into_iter().flatten().collect();
     let mut lines = format!("\n{} {}\n", gpu.device, facts.join(", "));
+    if let Some(compiler) = &gpu.compiler {
+        let _ = writeln!(lines, "compiler: {compiler}");
+    }
     if !gpu.models.is_empty() {
         lines += &describe_models(&gpu.models);
     }
@@ -62,11 +69,14 @@ fn describe_gpu(gpu: &GpuReport) -> String {
         lines += "\n";
         lines += &describe_speed(&gpu.speed);
     }
-    let of_models = (gpu.models.iter()).map(|m| (m.model, m.precision, &m.problem));
-    let of_speed = (gpu.speed.iter()).map(|s| (s.model, s.precision, &s.problem));
-    for (model, precision, problem) in of_models.chain(of_speed) {
+    let of_models = (gpu.models.iter()).map(|m| (m.model, m.precision, &m.problem, &m.details));
+    let of_speed = (gpu.speed.iter()).map(|s| (s.model, s.precision, &s.problem, &s.details));
+    for (model, precision, problem, details) in of_models.chain(of_speed) {
         if let Some(problem) = problem {
             let _ = writeln!(lines, "{model} in {precision}: {problem}");
+        }
+        for line in details {
+            let _ = writeln!(lines, "  {line}");
         }
     }
     if let Some(problem) = &gpu.problem {

@@ -2,6 +2,7 @@
 
 mod compare;
 mod models;
+mod report;
 pub(super) mod speed;
 pub(super) mod training;
 
@@ -11,77 +12,17 @@ use std::path::Path;
 use bonfire_domain::spec::{DeviceSpec, Precision};
 use bonfire_runtime::protocol::frames::LocalGpu;
 use compare::Differences;
-use serde::Serialize;
 
 use super::task::{GpuTask, GpuTaskError};
-use super::{Gpu, Gpus, find};
+use super::{Gpus, find};
 pub(crate) use compare::relative_difference;
 use models::{CASES, CheckModel};
+pub use report::{CheckReport, GpuReport, ModelReport, SpeedReport};
 use speed::{Speed, SpeedTest};
 use training::{CheckTraining, Trained, TrainingPart};
 
-#[derive(Clone, Debug, Serialize)]
-pub struct CheckReport {
-    /// Whether there is a GPU, and all checks on all GPUs have passed.
-    pub passed: bool,
-    pub version: &'static str,
-    /// The numerics class of the CPU, which names the build.
-    pub numerics: String,
-    pub gpus: Vec<GpuReport>,
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub struct GpuReport {
-    /// Name in the fleet.
-    pub device: String,
-    pub name: Option<String>,
-    pub driver: Option<String>,
-    /// In bytes.
-    pub memory: Option<u64>,
-    /// The model of the GPU and the compiler of its kernels. `None` if built-in models cannot use it.
-    pub numerics: Option<String>,
-    /// What is missing, and how to install it.
-    pub problem: Option<String>,
-    pub models: Vec<ModelReport>,
-    /// Empty unless it was asked for.
-    pub speed: Vec<SpeedReport>,
-}
-
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct ModelReport {
-    pub model: &'static str,
-    pub precision: &'static str,
-    /// The largest relative difference between the losses on the GPU and on the CPU.
-    pub loss_difference: Option<f64>,
-    /// The same for the gradients of the parameters in the first step.
-    pub gradient_difference: Option<f64>,
-    /// Whether a new process that continued from a checkpoint ended with the same bits.
-    pub exact_resume: Option<bool>,
-    pub samples_per_second: Option<f64>,
-    /// On one core.
-    pub cpu_samples_per_second: Option<f64>,
-    /// Why the GPU cannot take this check. That is no failure.
-    pub skipped: Option<String>,
-    /// Why the check has failed.
-    pub problem: Option<String>,
-}
-
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct SpeedReport {
-    pub model: &'static str,
-    pub precision: &'static str,
-    /// Rows in a step.
-    pub batch: usize,
-    pub parameters: Option<usize>,
-    pub samples_per_second: Option<f64>,
-    /// The relative difference between the losses of a step on the GPU and on the CPU.
-    pub loss_difference: Option<f64>,
-    /// The largest one between the gradients of a parameter.
-    pub gradient_difference: Option<f64>,
-    /// The GPU lacks this precision, or the memory. That is no failure.
-    pub skipped: Option<String>,
-    pub problem: Option<String>,
-}
+/// The share of the tolerances that is left for a GPU without TF32. A single ReLU that rounding flips must still pass.
+const TRUE_F32_SHARE: f64 = 0.1;
 
 /// By the name of the network. Each takes long, and serves all GPUs and precisions.
 type StepsOnCpu = BTreeMap<&'static str, Trained>;
@@ -110,43 +51,21 @@ pub async fn check_gpus(
         let mut report = GpuReport::new(&gpu);
         if let Some(local) = &gpu.for_models {
             let progress = |model: &str, precision: &str| progress(&gpu.device, model, precision);
-            report.models = check_models(local, folder, &progress).await;
+            // TF32 and bf16 came with the same generation of NVIDIA's GPUs.
+            let has_true_f32 = matches!(local.device, DeviceSpec::Cuda(_)) && !gpu.support.has_bf16;
+            report.models = check_models(local, has_true_f32, folder, &progress).await;
             if with_speed {
                 report.speed = check_networks(local, &mut on_cpu, &progress).await;
             }
         }
         reports.push(report);
     }
-    let has_passed = |gpu: &GpuReport| {
-        gpu.problem.is_none()
-            && gpu.models.iter().all(|model| model.problem.is_none())
-            && gpu.speed.iter().all(|speed| speed.problem.is_none())
-    };
-    Ok(CheckReport {
-        passed: !reports.is_empty() && reports.iter().all(has_passed),
-        version: env!("CARGO_PKG_VERSION"),
-        numerics: bonfire_engine::numerics_class(),
-        gpus: reports,
-    })
-}
-
-impl GpuReport {
-    fn new(gpu: &Gpu) -> GpuReport {
-        GpuReport {
-            device: gpu.device.clone(),
-            name: gpu.name.clone(),
-            driver: gpu.driver.clone(),
-            memory: gpu.memory,
-            numerics: gpu.support.numerics.clone(),
-            problem: gpu.support.problem.clone(),
-            models: Vec::new(),
-            speed: Vec::new(),
-        }
-    }
+    Ok(CheckReport::new(reports))
 }
 
 async fn check_models(
     gpu: &LocalGpu,
+    has_true_f32: bool,
     folder: &Path,
     progress: &impl Fn(&str, &str),
 ) -> Vec<ModelReport> {
@@ -158,12 +77,17 @@ async fn check_models(
             ..ModelReport::default()
         };
         progress(report.model, report.precision);
-        match check_model(model, precision, gpu, folder, &mut report).await {
+        let is_true_f32 = has_true_f32 && precision == Precision::F32;
+        let tolerance_share = if is_true_f32 { TRUE_F32_SHARE } else { 1.0 };
+        match check_model(model, precision, tolerance_share, gpu, folder, &mut report).await {
             Ok(()) => {}
             Err(error) if error.is_unsupported && precision != Precision::F32 => {
                 report.skipped = Some(format!("the GPU has no {}", report.precision));
             }
-            Err(error) => report.problem = Some(error.text),
+            Err(error) => {
+                report.problem = Some(error.text);
+                report.details = error.details;
+            }
         }
         reports.push(report);
     }
@@ -174,6 +98,7 @@ async fn check_models(
 async fn check_model(
     model: CheckModel,
     precision: Precision,
+    tolerance_share: f64,
     gpu: &LocalGpu,
     folder: &Path,
     report: &mut ModelReport,
@@ -208,9 +133,7 @@ async fn check_model(
         let resumed = train(TrainingPart::Resumed(file)).await?;
         report.exact_resume = Some(whole.weights == resumed.weights);
     }
-    if let Some(problem) = differences.problem(precision, 1.0) {
-        return Err(GpuTaskError::new(&problem));
-    }
+    differences.check(precision, tolerance_share)?;
     if report.exact_resume == Some(false) {
         let problem = "after a resume, the weights differ from those of an uninterrupted run";
         return Err(GpuTaskError::new(problem));
@@ -221,7 +144,10 @@ async fn check_model(
 /// An error is a failure, also if memory has run out.
 async fn run_on_cpu(task: GpuTask) -> Result<Trained, GpuTaskError> {
     let result = task.run::<Trained>(&[]).await;
-    result.map_err(|error| GpuTaskError::new(&format!("on the CPU: {}", error.text)))
+    result.map_err(|error| GpuTaskError {
+        details: error.details,
+        ..GpuTaskError::new(&format!("on the CPU: {}", error.text))
+    })
 }
 
 async fn check_networks(
@@ -254,7 +180,10 @@ async fn check_networks(
                 Err(error) if error.is_out_of_memory => {
                     report.skipped = Some(format!("out of GPU memory: {}", error.text));
                 }
-                Err(error) => report.problem = Some(error.text),
+                Err(error) => {
+                    report.problem = Some(error.text);
+                    report.details = error.details;
+                }
             }
             reports.push(report);
         }
@@ -290,8 +219,7 @@ async fn check_network(
     let differences = Differences::between(&on_gpu, on_cpu);
     report.loss_difference = Some(differences.loss);
     report.gradient_difference = Some(differences.gradient);
-    let problem = differences.problem(precision, 1.0);
-    problem.map_or(Ok(()), |problem| Err(GpuTaskError::new(&problem)))
+    differences.check(precision, 1.0)
 }
 
 fn name_of(precision: Precision) -> &'static str {

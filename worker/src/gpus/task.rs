@@ -20,6 +20,9 @@ use crate::launch::Launch;
 pub const TASK_ARGUMENT: &str = "gpu";
 /// Maximum length of an error. That of a compiler quotes the whole kernel.
 const ERROR_CHARS_MAX: usize = 200;
+/// A report has this many of the first and of the last lines of a long error or log.
+const EXCERPT_LINES: usize = 15;
+const EXCERPT_LINE_CHARS_MAX: usize = 1_000;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum GpuTask {
@@ -40,6 +43,8 @@ pub(super) enum GpuTask {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct GpuTaskError {
     pub text: String,
+    /// Further lines for a bug report.
+    pub details: Vec<String>,
     pub is_out_of_memory: bool,
     /// Whether the device cannot do what the task asks for.
     pub is_unsupported: bool,
@@ -48,12 +53,30 @@ pub(super) struct GpuTaskError {
 impl GpuTaskError {
     pub fn new(text: &str) -> GpuTaskError {
         let words: Vec<&str> = text.split_whitespace().collect();
+        let line = words.join(" ");
+        let is_cut = line.chars().count() > ERROR_CHARS_MAX;
         GpuTaskError {
-            text: words.join(" ").chars().take(ERROR_CHARS_MAX).collect(),
+            text: line.chars().take(ERROR_CHARS_MAX).collect(),
+            details: if is_cut { excerpt(text) } else { Vec::new() },
             is_out_of_memory: false,
             is_unsupported: false,
         }
     }
+}
+
+/// The first lines usually have the cause, and the last lines what has ended the process.
+fn excerpt(text: &str) -> Vec<String> {
+    let mut lines: Vec<String> = text
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .map(|line| line.chars().take(EXCERPT_LINE_CHARS_MAX).collect())
+        .collect();
+    let left_out = EXCERPT_LINES..lines.len().saturating_sub(EXCERPT_LINES);
+    if left_out.len() > 1 {
+        let note = format!("({} lines are left out)", left_out.len());
+        lines.splice(left_out, [note]);
+    }
+    lines
 }
 
 impl GpuTask {
@@ -94,14 +117,18 @@ impl GpuTask {
         // A driver may have printed lines of its own.
         let mut lines = output.stdout.split(|byte| *byte == b'\n');
         let result = lines.find_map(|line| serde_json::from_slice(line).ok());
-        result.unwrap_or_else(|| {
-            let log = String::from_utf8_lossy(&output.stderr);
+        let log = String::from_utf8_lossy(&output.stderr);
+        let mut result = result.unwrap_or_else(|| {
             let last = log.lines().last().unwrap_or_default();
             Err(GpuTaskError::new(&format!(
                 "the process ended with {}: {last}",
                 output.status
             )))
-        })
+        });
+        if let Err(error) = &mut result {
+            error.details.extend(excerpt(&log));
+        }
+        result
     }
 
     fn execute(self) -> Result<Value, TrainError> {
@@ -130,4 +157,19 @@ pub fn task_main(task: &str) -> ExitCode {
     });
     let written = writeln!(std::io::stdout(), "\n{}", json!(result));
     written.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_error_keeps_its_first_and_last_lines_as_details() {
+        assert!(GpuTaskError::new("two\nlines").details.is_empty());
+        let lines: Vec<_> = (1..=100).map(|number| format!("line {number}")).collect();
+        let details = GpuTaskError::new(&lines.join("\n")).details;
+        assert_eq!(details[..15], lines[..15]);
+        assert_eq!(details[15], "(70 lines are left out)");
+        assert_eq!(details[16..], lines[85..]);
+    }
 }

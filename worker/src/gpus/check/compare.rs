@@ -3,6 +3,7 @@
 use bonfire_domain::spec::Precision;
 
 use super::training::Trained;
+use crate::gpus::task::GpuTaskError;
 
 /// The gradient of some parameters is zero but for rounding. So a difference is divided by at least this share of the norm of all gradients.
 const NORM_SHARE_MIN: f64 = 0.01;
@@ -19,6 +20,8 @@ pub(super) struct Differences {
     pub gradient: f64,
     /// The path of that parameter.
     parameter: String,
+    /// All compared numbers, as lines of a report. They show in which step and in which layer a fault begins.
+    details: Vec<String>,
 }
 
 impl Differences {
@@ -31,16 +34,38 @@ impl Differences {
         let all = cpu.gradients.iter().flat_map(|(_, values)| values);
         let norm_min = NORM_SHARE_MIN * norm_of(all.copied());
         let pairs = cpu.gradients.iter().zip(&gpu.gradients);
-        let (gradient, parameter) = pairs
+        let gradients: Vec<_> = pairs
             .map(|((path, cpu), (_, gpu))| (relative_difference(gpu, cpu, norm_min), path.clone()))
-            .max_by(|a, b| a.0.total_cmp(&b.0))
-            .unwrap_or_default();
+            .collect();
+        let predictions = relative_difference(&gpu.predictions, &cpu.predictions, 0.0);
+        let mut details = describe_steps(gpu, cpu);
+        details.push(format!("the predictions differ by {predictions:.1e}"));
+        for (difference, path) in &gradients {
+            details.push(format!(
+                "the gradient of {path} differs by {difference:.1e}"
+            ));
+        }
+        let largest = gradients.into_iter().max_by(|a, b| a.0.total_cmp(&b.0));
+        let (gradient, parameter) = largest.unwrap_or_default();
         Differences {
             loss,
             norm,
-            predictions: relative_difference(&gpu.predictions, &cpu.predictions, 0.0),
+            predictions,
             gradient,
             parameter,
+            details,
+        }
+    }
+
+    /// # Errors
+    /// See [`Differences::problem`].
+    pub fn check(self, precision: Precision, share: f64) -> Result<(), GpuTaskError> {
+        match self.problem(precision, share) {
+            Some(problem) => Err(GpuTaskError {
+                details: self.details,
+                ..GpuTaskError::new(&problem)
+            }),
+            None => Ok(()),
         }
     }
 
@@ -66,6 +91,18 @@ impl Differences {
             "the {what} differ from those of the CPU by {percent:.1} %"
         ))
     }
+}
+
+fn describe_steps(gpu: &Trained, cpu: &Trained) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (step, (gpu, cpu)) in (1..).zip(gpu.steps.iter().zip(&cpu.steps)) {
+        let [loss, norm] = gpu;
+        let [cpu_loss, cpu_norm] = cpu;
+        lines.push(format!(
+            "step {step}: loss {loss:.6} (CPU {cpu_loss:.6}), norm of the gradient {norm:.6} (CPU {cpu_norm:.6})"
+        ));
+    }
+    lines
 }
 
 /// The norm of the difference, divided by that of `expected`, or by `norm_min` if that is larger. Infinite if a value is not finite.

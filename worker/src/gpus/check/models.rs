@@ -6,6 +6,8 @@ use bonfire_engine::{Batch, BatchInput, BatchTarget, TrainError};
 use serde::{Deserialize, Serialize};
 
 const CLASSES: usize = 10;
+/// Rows in the short last batch of an epoch.
+const SHORT_ROWS: usize = 5;
 
 /// GPUs have other kernels, and pad their rows, if sizes are no multiples of 2, 4 or 16. So the last three models only have odd ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +23,7 @@ pub enum CheckModel {
 }
 
 /// What is compared with the CPU in f32.
-pub const CASES: [(CheckModel, Precision); 12] = [
+pub const CASES: [(CheckModel, Precision); 16] = [
     (CheckModel::Mlp, Precision::F32),
     (CheckModel::Cnn, Precision::F32),
     (CheckModel::Transformer, Precision::F32),
@@ -31,9 +33,13 @@ pub const CASES: [(CheckModel, Precision); 12] = [
     (CheckModel::Cnn, Precision::Bf16),
     (CheckModel::Transformer, Precision::Bf16),
     (CheckModel::Regression, Precision::Bf16),
+    (CheckModel::OddCnn, Precision::Bf16),
+    (CheckModel::OddTransformer, Precision::Bf16),
     (CheckModel::Cnn, Precision::F16),
     (CheckModel::Transformer, Precision::F16),
     (CheckModel::Regression, Precision::F16),
+    (CheckModel::OddCnn, Precision::F16),
+    (CheckModel::OddTransformer, Precision::F16),
 ];
 
 impl CheckModel {
@@ -120,10 +126,18 @@ impl CheckModel {
         ))
     }
 
-    /// The batch of all steps, so that the loss falls quickly.
+    /// The batch of all steps but the last, so that the loss falls quickly.
     pub fn batch(self) -> Batch {
         let (_, input, rows) = self.describe();
         batch(&input, &self.output(), rows)
+    }
+
+    /// The batch of the last step. A short batch reuses kernels that were fused for other sizes, and memory that has old values.
+    pub fn last_batch(self) -> Batch {
+        match self {
+            CheckModel::Mlp | CheckModel::Cnn | CheckModel::Transformer => self.batch(),
+            _ => batch(&self.input(), &self.output(), SHORT_ROWS),
+        }
     }
 }
 

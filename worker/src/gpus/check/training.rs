@@ -61,7 +61,7 @@ impl CheckTraining {
         let batch = self.model.batch();
         match &self.part {
             TrainingPart::Compared { measures_speed } => {
-                let mut trained = results_to_compare(trainer, &batch)?;
+                let mut trained = results_to_compare(trainer, &batch, &self.model.last_batch())?;
                 if *measures_speed {
                     trained.samples_per_second = Some(measure(trainer, &batch, MEASURING_TIME)?);
                 }
@@ -107,12 +107,12 @@ impl CheckTraining {
 fn results_to_compare(
     trainer: &mut dyn GradientTrainer,
     batch: &Batch,
+    last_batch: &Batch,
 ) -> Result<Trained, TrainError> {
     let (first, _) = first_pass(trainer, batch, <[f32]>::to_vec)?;
-    Ok(Trained {
-        steps: train(trainer, batch, 0..STEPS, 1)?,
-        ..first
-    })
+    let mut steps = train(trainer, batch, 0..STEPS - 1, 1)?;
+    steps.extend(train(trainer, last_batch, STEPS - 1..STEPS, 1)?);
+    Ok(Trained { steps, ..first })
 }
 
 /// The predictions and the gradients, without an update. Also returns the loss.
