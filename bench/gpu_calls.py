@@ -7,8 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from statistics import mean
 
-from machine import MODELS, NETWORKS, Calls, Machine, build_stand_ins, write_networks
-from ptx import follow
+from support.cuda_machine import MODELS, NETWORKS, Calls, CountingMachine, Machine, write_networks
+from support.ptx import follow
 
 COUNTS: list[tuple[str, str, Callable[[Calls], int]]] = [
     ("U1 kernel launches", "launches", lambda step: len(step.values("launch"))),
@@ -40,7 +40,7 @@ def main(settings: list[str]) -> None:
     """`settings` change the specs, such as `train.precision=f16`."""
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary)
-        machine = Machine(build_stand_ins(folder), folder, "80", STAND_IN_MIB="40960")
+        machine = CountingMachine(folder, "80", STAND_IN_MIB="40960")
         for kind in MODELS:
             count(machine, kind, kind, settings)
         write_networks(folder)

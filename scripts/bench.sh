@@ -90,7 +90,7 @@ export BONFIRE_BIN="$CARGO_TARGET_DIR/release/bonfire"
 if [ "${1:-}" = gpu ]; then
   # These figures are counts, so they need no optimised build. Further arguments are settings, such as train.precision=f16.
   . scripts/gpu-build.sh
-  PYTHONPATH=tests/soak/gpu:tests exec scripts/python.sh bench/gpu_calls.py "${@:2}"
+  PYTHONPATH=tests exec scripts/python.sh bench/gpu_calls.py "${@:2}"
 fi
 
 # If LIBTORCH is set (docs/reference/gpu.md), T2 also measures the engine torch.

@@ -26,9 +26,13 @@ ruff --config tests/pyproject.toml crates/engine/tests/autocast examples/spark b
 scripts/python.sh -m mypy --strict python/bonfire package "${for_programs[@]}"
 scripts/python.sh -m mypy --strict --ignore-missing-imports examples/fsdp
 scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
-MYPYPATH=tests/soak/gpu:tests scripts/python.sh -m mypy --strict bench/gpu_calls.py
+MYPYPATH=tests scripts/python.sh -m mypy --strict bench/gpu_calls.py
 MYPYPATH=tests scripts/python.sh -m mypy --strict bench/{burn_trials,hook,latency,store,workers}.py
 MYPYPATH=tests/soak/pretrained scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/pretrained.py
+
+# The C and C++ of the emulator. The package has no __main__.
+BONFIRE_PYTHON=scripts/clang-format scripts/python.sh -c 'import clang_format; clang_format.clang_format()' \
+  --dry-run -Werror tests/support/stand_in/cuda/{*.c,{.,*}/*.{cpp,h}}
 
 scripts/site.sh
 ruff --config tests/pyproject.toml scripts/site

@@ -1,3 +1,4 @@
-# The manual's lines for CUDA in outside projects, with the registry's versions of today instead of our lock files.
+# A burn project with CUDA: the manual's lines without our lock files, and trials on the emulator.
 # The projects depend on the last commit of this repository, by its git URL.
+. scripts/gpu-build.sh
 pytest --quiet tests/soak/burn-cuda "$@"

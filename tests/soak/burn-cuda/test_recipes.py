@@ -1,11 +1,10 @@
 """New projects get one release of cubecl, no LLVM, and bindings for all drivers that bonfire supports."""
 
-import os
 import re
 import subprocess
 import tomllib
 
-from support.outside_projects import build, outside
+from support.outside_projects import outside
 from support.paths import ROOT
 
 
@@ -40,12 +39,9 @@ def test_a_project_with_its_own_model_gets_the_tested_versions(tmp_path):
     check_new_lock_file(tmp_path)
 
 
-def test_the_burn_example_builds_for_all_supported_drivers(tmp_path, monkeypatch):
-    # The build must not depend on the machine's nvcc.
-    monkeypatch.setenv("PATH", str(ROOT / "tests/support/stand_in"), prepend=os.pathsep)
-    check_new_lock_file(outside("burn", tmp_path))
-    build(tmp_path, "--features cuda --bin learner")
-    binary = (tmp_path / "target/debug/learner").read_bytes()
+def test_the_burn_example_builds_for_all_supported_drivers(project):
+    assert tensor_crates(project) == tensor_crates(ROOT)
+    binary = (project / "cuda/learner").read_bytes()
     # Only drivers from 570 on have the last call.
     calls = [b"nvrtcCompileProgram", b"cuEventElapsedTime", b"cuEventElapsedTime_v2"]
     assert [call in binary for call in calls] == [True, True, False]

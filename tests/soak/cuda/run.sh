@@ -1,4 +1,5 @@
-# Built-in models with CUDA, against a stand-in for NVIDIA's driver.
-# Each kernel is compiled for five generations of GPUs.
+# Built-in models with CUDA on an emulator of NVIDIA's GPUs, beside the CPU.
+# Needs g++ and make. With -rP, the tests print their differences.
 . scripts/gpu-build.sh
-pytest --quiet tests/soak/gpu/test_{cuda,shapes,memory,kept_kernels}.py "$@"
+cargo build "${gpu_build[@]}" --bin custom-model
+pytest --quiet --numprocesses auto --maxprocesses 8 --dist worksteal tests/soak/cuda "$@"

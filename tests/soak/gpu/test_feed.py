@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from machine import FAMILIES, Machine, build_stand_ins, write_spec
+from support.cuda_machine import FAMILIES, CountingMachine, write_spec
 from support.paths import BONFIRE
 from support.tiny_networks import read_weights
 from support.waiting import wait_until
@@ -47,8 +47,8 @@ def test_features_from_a_gpu_give_the_head_that_those_from_the_cpu_give(tmp_path
 
 
 def test_wrong_features_of_a_gpu_are_not_stored(tmp_path):
-    """The stand-in for CUDA computes nothing."""
-    machine = Machine(build_stand_ins(tmp_path), tmp_path, "80,80", CUDA_VISIBLE_DEVICES="1")
+    """This GPU computes nothing."""
+    machine = CountingMachine(tmp_path, "80,80", CUDA_VISIBLE_DEVICES="1")
     run = ["run", write_spec(tmp_path, "bert"), *HEAD, "--set=optimizer.lr=0.5", "--set=train.epochs=20"]
     assert machine.run(*run).returncode != 0
     shown = machine.output("trial", "show", "last")

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from machine import FAMILIES, write_spec
+from support.cuda_machine import FAMILIES, write_spec
 from support.hold import Hold
 from support.paths import BONFIRE
 from support.tiny_networks import read_weights

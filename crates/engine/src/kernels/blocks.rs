@@ -4,7 +4,7 @@
 //! one batch, and the size for tall results needs more registers than a thread has. So rows are divided into batches that get better blocks.
 //! That neither copies values nor splits a sum.
 //!
-//! Source: `routines/selector/plane.rs` of cubek-matmul 0.3. `tests/soak/gpu/test_shapes.py` fails if a later version chooses worse blocks.
+//! Source: `routines/selector/plane.rs` of cubek-matmul 0.3. `tests/soak/cuda-kernels/test_shapes.py` fails if a later version chooses worse blocks.
 
 /// The multiprocessors of an A100. The GPU's own number is not used, so that only the shapes decide.
 const BLOCKS_ENOUGH: usize = 108;

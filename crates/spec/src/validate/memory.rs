@@ -89,7 +89,7 @@ fn estimate(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Memory> {
     })
 }
 
-/// `None` on the CPU, and before the network's files are read. `tests/soak/gpu/test_memory.py` compares the result with a trial's allocations.
+/// `None` on the CPU, and before the network's files are read. `tests/soak/cuda-kernels/test_memory.py` compares the result with a trial's allocations.
 fn estimate_pretrained(spec: &Spec, outputs: u64) -> Option<Memory> {
     let network = spec.model.network().filter(|_| spec.resources.gpu > 0.0)?;
     let data = spec.data.as_ref()?;

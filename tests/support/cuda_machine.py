@@ -1,20 +1,25 @@
-"""A machine with pretended NVIDIA GPUs: runs the real binary against the stand-ins, and reads which calls they got."""
+"""A machine with emulated NVIDIA GPUs: runs the real binary against the stand-ins, and reads which calls they got."""
 
 import json
+import os
+import re
 import subprocess
 import sysconfig
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
-from ptx import Launch
+from support.emulator import build_stand_ins
 from support.paths import BONFIRE, ROOT
+from support.ptx import Launch
 from support.tiny_networks import CLASSES, write_bert, write_pictures, write_resnet, write_task
+from support.waiting import wait_until
 
-HERE = Path(__file__).parent
 DATA = ROOT / "configs" / "data"
-# NVIDIA's wheels in this Python environment.
-WHEELS = Path(sysconfig.get_path("purelib")) / "nvidia"
 MODELS = ["linear", "mlp", "cnn", "transformer"]
 FAMILIES = ["resnet", "bert"]
 # The name, the family and the settings of each network of full size.
@@ -22,16 +27,6 @@ NETWORKS = [
     ("ResNet-50", "resnet", ["data.batch=32"]),
     ("BERT-base", "bert", ["data.batch=32", "data.text.context=128"]),
 ]
-
-
-def build_stand_ins(folder: Path) -> Path:
-    """Compiles the two libraries into the folder, and returns it."""
-    # The libraries must keep their state when cudarc, which first only looks for them, unloads them.
-    flags = ["-std=gnu2x", "-O1", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-Wl,-z,nodelete"]
-    flags.append(f"-I{WHEELS}/cuda_runtime/include")
-    for source, library in [("cuda.c", "libcuda.so"), ("nvml.c", "libnvidia-ml.so.1")]:
-        subprocess.run(["cc", *flags, ROOT / "tests/support/stand_in" / source, "-o", folder / library], check=True)
-    return folder
 
 
 def write_spec(folder: Path, kind: str) -> Path:
@@ -99,15 +94,16 @@ class Calls:
 class Machine:
     """`gpus` is the value of STAND_IN_GPUS. `folder` gets the data directory and the records of the stand-ins."""
 
-    def __init__(self, stand_ins: Path, folder: Path, gpus: str, **variables: str) -> None:
+    def __init__(self, folder: Path, gpus: str, **variables: str) -> None:
         self.folder = folder
         self.records = folder / "records"
         self.records.mkdir(exist_ok=True)
         self.binary = BONFIRE
-        # Nothing of this machine's own GPUs or toolkits is inherited. NVRTC is found through `python3`.
+        # Nothing of this machine's own GPUs or toolkits is inherited.
         self.variables = {
             "PATH": f"{sysconfig.get_path('scripts')}:/usr/bin:/bin",
-            "LD_LIBRARY_PATH": str(stand_ins),
+            "LD_LIBRARY_PATH": str(build_stand_ins()),
+            "CUDA_PATH": str(build_stand_ins() / "toolkit"),
             "VK_ICD_FILENAMES": "none",
             "STAND_IN_GPUS": gpus,
             "STAND_IN_FOLDER": str(self.records),
@@ -116,9 +112,45 @@ class Machine:
 
     def run(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
         command = [self.binary, *map(str, arguments)]
-        return subprocess.run(
-            command, cwd=self.folder, env=self.variables, capture_output=True, text=True, timeout=1800
+        done = subprocess.run(
+            command, cwd=self.folder, env=self.variables, capture_output=True, text=True, timeout=3600
         )
+        assert not self.faults(), self.faults()
+        return done
+
+    def faults(self) -> str:
+        """What the emulator has refused, such as an access outside a tensor, or a race."""
+        return "".join(path.read_text() for path in self.records.glob("*.faults"))
+
+    def shared_kernels(self) -> Path:
+        """The cache of all tests. Only the kernels from the stand-in's toolkit tell the emulator their tensors."""
+        name = "with-tensors" if "CUDA_PATH" in self.variables else "plain"
+        folder = Path(os.environ["BONFIRE_TEST_KERNELS"], name)
+        folder.mkdir(parents=True, exist_ok=True)
+        return folder
+
+    def share_kernels(self) -> None:
+        """Gives the worker the kernels that other tests have compiled."""
+        own = self.folder / "bonfire-data/workers/0/kernels/nvrtc-12.8"
+        own.parent.mkdir(parents=True)
+        own.symlink_to(self.shared_kernels())
+
+    @contextmanager
+    def fleet(self) -> Iterator[None]:
+        """A coordinator and a worker that outlive their trials. Their log is the file `log`."""
+        with (self.folder / "log").open("w") as log:
+            command = [str(self.binary), "up", "--port", "0"]
+            process = subprocess.Popen(command, cwd=self.folder, env=self.variables, stdout=log, stderr=log)
+        try:
+            wait_until((self.folder / "bonfire-data/address").exists, 600)
+            wait_until(lambda: json.loads(self.output("fleet", "list", "-o", "json")), 600)
+            yield
+        finally:
+            process.terminate()
+            process.wait(60)
+
+    def last_trial(self) -> Any:
+        return json.loads(self.output("trial", "show", "last", "-o", "json"))
 
     def output(self, *arguments: str | Path) -> str:
         """What a command prints, which must succeed."""
@@ -155,3 +187,28 @@ class Machine:
             processes.append(Calls(int(path.stem), [line.split() for line in path.read_text().splitlines()]))
             path.unlink()
         return processes
+
+
+class CountingMachine(Machine):
+    """For tests that only count calls. No kernel runs, and all results are zeros. NVRTC is found through `python3`."""
+
+    def __init__(self, folder: Path, gpus: str, **variables: str) -> None:
+        super().__init__(folder, gpus, STAND_IN_BLOCKS="none")
+        del self.variables["CUDA_PATH"]
+        self.variables |= variables
+
+
+def arithmetic(machine: Machine, passes: list[Calls]) -> list[list[Any]]:
+    """For each pass, the grid and the floating-point arithmetic of each kernel that has any.
+
+    The kernels themselves may differ: whether burn overwrites an input or writes to new memory depends on timing.
+    """
+
+    @cache
+    def describe(launch: str) -> Any:
+        kernel, grid = launch.split("/", 1)
+        ptx = (machine.records / f"{kernel}.ptx").read_text()
+        instructions = Counter(re.findall(r"^\s+((?!ld|st|mov|se)\w+\S*\.f32\S*)\s", ptx, re.MULTILINE))
+        return instructions and (grid, instructions)
+
+    return [list(filter(None, map(describe, one.values("launch")))) for one in passes]

@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from functools import cache
 
 import pytest
+from support.emulator import WHEELS
 
-from machine import NETWORKS, WHEELS, Machine, build_stand_ins, write_networks
-from ptx import follow, parse
+from support.cuda_machine import NETWORKS, CountingMachine, write_networks
+from support.ptx import follow, parse
 
 MULTIPROCESSORS = 108
 
@@ -24,7 +25,7 @@ class Product:
 
 @pytest.fixture
 def machine(tmp_path):
-    return Machine(build_stand_ins(tmp_path), tmp_path, "80", STAND_IN_MIB="40960")
+    return CountingMachine(tmp_path, "80", STAND_IN_MIB="40960")
 
 
 @cache

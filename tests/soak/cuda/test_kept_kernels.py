@@ -2,7 +2,7 @@
 
 import subprocess
 
-from machine import Machine, build_stand_ins
+from support.cuda_machine import CountingMachine
 from support.paths import ROOT
 
 
@@ -14,7 +14,7 @@ def test_later_trials_compile_nothing_on_nfs(tmp_path):
         ["cc", "-Wall", "-Werror", "-shared", "-fPIC", ROOT / "tests/support/stand_in/nfs.c", "-o", library], check=True
     )
     variables = {"LD_PRELOAD": str(library), "STAND_IN_NFS": str(home.resolve()), "TMPDIR": str(local)}
-    machine = Machine(build_stand_ins(tmp_path), home, "80", **variables)
+    machine = CountingMachine(home, "80", **variables)
 
     def compiles(rate):
         (trial,) = machine.train("linear", f"optimizer.lr={rate}")

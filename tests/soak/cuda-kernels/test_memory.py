@@ -7,7 +7,7 @@ from itertools import accumulate
 
 import pytest
 
-from machine import Machine, build_stand_ins
+from support.cuda_machine import CountingMachine
 from support.hold import Hold
 from support.tiny_networks import write_bert, write_pictures, write_resnet
 from support.waiting import wait_until
@@ -60,7 +60,7 @@ def allocated(machine, settings, step):
 )
 def test_a_trial_fits_and_fills_the_smallest_gpu_that_gets_no_warning(tmp_path, capsys, family, batch, precision, part):
     """On a larger GPU, the allocator would also keep pages that it no longer needs."""
-    machine = Machine(build_stand_ins(tmp_path), tmp_path, "80")
+    machine = CountingMachine(tmp_path, "80")
     write_spec(tmp_path, family, batch)
     settings = [f"--set=train.precision={precision}", f"--set=model.train={part}"]
     notes = machine.run("validate", "spec.yaml", *settings).stderr
