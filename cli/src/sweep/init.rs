@@ -1,5 +1,6 @@
 //! `init`: creates a spec for a command, a sweep of W&B, a table or a folder of images, or an example that is included in the binary.
 
+mod cargo;
 mod checkpoints;
 mod command;
 mod copy;

@@ -16,6 +16,7 @@ use bonfire_launch::python::install_module;
 use bonfire_launch::variables::{Variables, worker_variables};
 use serde_json::json;
 
+use super::cargo::CargoProgram;
 use super::checkpoints;
 use super::copy::{ProjectCopy, looks_secret};
 use super::metrics::{self, Metric};
@@ -33,10 +34,12 @@ const TRIALS: u32 = 20;
 const SETTINGS_FILES_MAX: usize = 20;
 
 pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, Error> {
+    let cargo = CargoProgram::find(command)?;
+    let command = cargo.as_ref().map_or(command, |cargo| &cargo.command);
     let mut signals = Signals::watch()?;
     warn_always(ABSOLUTE_PATHS);
     let scratch = Scratch::new(MARK)?;
-    let copy = ProjectCopy::make(scratch.path.join("work"))
+    let copy = ProjectCopy::make(scratch.path.join("work"), cargo.is_some())
         .map_err(|error| Error::failed(format!("cannot copy this folder: {error}")))?;
     if let Some(first) = copy.left_out.first() {
         note(&format!(
@@ -48,12 +51,18 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
         "running the command until it has evaluated and saved twice, for at most {}; Ctrl-C ends it sooner",
         text::seconds(limit.as_secs_f64())
     ));
-    let words: Vec<_> = copy
+    let mut words: Vec<_> = copy
         .launcher
         .iter()
         .cloned()
         .chain(command.iter().map(OsString::from))
         .collect();
+    // The copy lacks Cargo's folder.
+    if cargo.is_some()
+        && let Ok(binary) = std::path::absolute(&command[0])
+    {
+        words[copy.launcher.len()] = binary.into();
+    }
     let observed = observe(&words, &scratch.path, limit, &mut signals).await;
     let (mut survey, status) =
         observed.map_err(|error| Error::invalid(format!("cannot run {}: {error}", command[0])))?;
@@ -92,6 +101,9 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
         .is_some_and(|first| first.pattern.starts_with('/'));
     if (saved.is_empty() || is_outside) && survey.own_saves == 0 {
         options.resume.clear();
+    }
+    if let Some(cargo) = &cargo {
+        cargo.describe(&mut page);
     }
     page.line(format!("command: {}", options.command()));
     copy.describe(&survey, &mut page);

@@ -35,14 +35,17 @@ pub(super) struct ProjectCopy {
 }
 
 impl ProjectCopy {
-    /// Copies the current folder.
-    pub fn make(work: PathBuf) -> io::Result<ProjectCopy> {
+    /// Copies the current folder. `is_built`: whether the program is a finished binary of Cargo, so that `target` is not needed.
+    pub fn make(work: PathBuf, is_built: bool) -> io::Result<ProjectCopy> {
         let root = std::env::current_dir()?;
         let scratch = work.parent().unwrap_or(&work);
         let mut sizes = BTreeMap::new();
         let mut left_out = Vec::new();
         let mut room = BYTES_MAX;
         for (path, found) in walk(&root, scratch, false) {
+            if is_built && path.starts_with("target") {
+                continue;
+            }
             if found.is_dir() {
                 fs::create_dir_all(work.join(path))?;
             } else if found.is_file() && !path.ancestors().any(is_credentials) {

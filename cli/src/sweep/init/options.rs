@@ -135,6 +135,7 @@ impl Options {
         let name = setting.name.clone();
         let flag = &setting.flags[0];
         let evidence = match setting.way {
+            Way::Configure => format!("the program has given {name} = {value} to configure"),
             Way::Wandb => format!("the script has read wandb.config.{name}"),
             Way::File if self.file.get_or_insert_with(|| flag.clone()) != flag => return,
             Way::File => format!("in {flag}, which the script has read"),

@@ -58,6 +58,8 @@ pub(super) enum Way {
     /// `name=value`: as Hydra takes it, or like other arguments of the command.
     Assignment,
     Found,
+    /// A field of the settings that a Rust program has given to `configure`.
+    Configure,
     Wandb,
     File,
 }
