@@ -101,9 +101,20 @@ class RustFleet(Fleet):
         assert self.sweep(trial).get("warnings", []) == []
         return self.log(trial)
 
+    def topics(self, trial: str) -> set[str]:
+        """The topics of the warnings of a trial that has completed."""
+        assert self.ended(trial)["state"] == "completed", self.log(trial)
+        return {warning["topic"] for warning in self.sweep(trial).get("warnings", [])}
+
     def wait_for_line(self, trial: str, text: str) -> None:
         self.until(trial, lambda: text in self.log(trial) or self.sweep(trial)["state"] != "running")
         assert text in self.log(trial)
+
+    def pause_and_resume(self, trial: str) -> None:
+        self.wait_for_line(trial, "waits for a pause")
+        self.run("sweep", "pause", "last")
+        self.until(trial, lambda: self.json("trial", "show", trial)["attempt_history"][0]["ended"])
+        self.run("sweep", "resume", "last")
 
     def kill_frozen(self, trial: str) -> str:
         """Kills the first worker of a trial that `freezes`, and returns its name."""

@@ -134,7 +134,8 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
     if !document.exact {
         facts.push((
             "exact",
-            "no: the hardware, the version or the virtual shards changed after it began".to_owned(),
+            "no: the hardware, the version, the virtual shards or the rows changed after it began"
+                .to_owned(),
         ));
     }
     facts.retain(|(_, value)| !value.is_empty());

@@ -61,6 +61,8 @@ const RESUME: &str = "BONFIRE_RESUME";
 struct ProgramLaunch<'a> {
     trial: &'a Trial<'a>,
     program: &'a Program,
+    /// The spec with the search.
+    sweep: &'a Spec,
     local: &'a LocalProgram,
     folder: AttemptFolder,
     machine: ColocatedMembers,
@@ -81,7 +83,7 @@ pub(super) fn start<'a>(
     local: &LocalProgram,
     preloader: Option<&mut PythonPreloader>,
 ) -> Result<RunningProgram<'a>, AttemptEnd> {
-    let mut launch = ProgramLaunch::new(trial, program, local)?;
+    let mut launch = ProgramLaunch::new(trial, program, sweep, local)?;
     let environment = launch.set_up()?;
     let image = program.image.as_deref().map(|name| launch.image(name));
     let image = image.transpose()?;
@@ -188,6 +190,7 @@ impl<'a> ProgramLaunch<'a> {
     fn new(
         trial: &'a Trial<'a>,
         program: &'a Program,
+        sweep: &'a Spec,
         local: &'a LocalProgram,
     ) -> Result<ProgramLaunch<'a>, AttemptEnd> {
         let variables = Variables::new(program, &worker_variables(), local.threads);
@@ -228,6 +231,7 @@ impl<'a> ProgramLaunch<'a> {
         Ok(ProgramLaunch {
             trial,
             program,
+            sweep,
             local,
             folder,
             machine: ColocatedMembers::alone(),

@@ -45,14 +45,16 @@ impl ModelConfig {
 }
 
 impl Model {
-    pub fn classify(&self, batch: ImageBatch) -> ClassificationOutput {
-        let mut x = batch.images;
+    pub fn forward(&self, mut x: Tensor<4>) -> Tensor<2> {
         for (convolution, norm) in self.convolutions.iter().zip(&self.norms) {
             x = relu(norm.forward(convolution.forward(x)));
         }
-        let logits = self
-            .output
-            .forward(self.dropout.forward(x.flatten::<2>(1, 3)));
+        self.output
+            .forward(self.dropout.forward(x.flatten::<2>(1, 3)))
+    }
+
+    pub fn classify(&self, batch: ImageBatch) -> ClassificationOutput {
+        let logits = self.forward(batch.images);
         let loss = CrossEntropyLossConfig::new().init(&logits.device());
         ClassificationOutput::new(
             loss.forward(logits.clone(), batch.classes.clone()),

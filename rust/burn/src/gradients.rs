@@ -9,7 +9,7 @@ use burn::module::{Module, ModuleMapper, ModuleVisitor, Param};
 use burn::optim::GradientsParams;
 use burn::tensor::{Tensor, TensorData};
 
-use self::statistics::RunningStatistics;
+pub(crate) use self::statistics::{RunningStatistics, apply_pending_update};
 
 /// Gives a new model the weights of the first worker. Call this with one worker, too: burn otherwise draws the weights when they are first
 /// used, which is with the seed of some shard.
@@ -85,11 +85,10 @@ pub fn gradients<M: Module>(
                 .first()
                 .ok_or_else(|| Error::new("the batch has no shards"))?,
         );
-        statistics::apply_pending_update(model);
+        apply_pending_update(model);
         return gradients;
     }
-    // The vector begins with the changes of the statistics. Then each trained tensor has a flag (0 for no gradient) and the gradient.
-    // The flag is needed because an optimiser skips a tensor without a gradient, but not a tensor whose gradient is zero.
+    // The vector begins with the changes of the statistics.
     let statistics = RunningStatistics::of(model);
     let mut length = PackedLengthCounter(statistics.length());
     model.visit(&mut length);
@@ -97,20 +96,42 @@ pub fn gradients<M: Module>(
         let gradients = backward(shard)?;
         let mut values = Vec::with_capacity(length.0);
         statistics.take_changes(model, &mut values);
-        model.visit(&mut GradientPacker {
-            gradients,
-            values: &mut values,
-        });
+        pack(model, gradients, &mut values);
         Ok(values)
     })?;
     let (changes, values) = mean.split_at(statistics.length());
     statistics.apply(model, changes);
-    let mut unpack = GradientUnpacker {
+    Ok(unpack(model, values))
+}
+
+/// Appends a flag (0 for no gradient) and the gradient for each trained tensor. The flag is needed because an optimiser skips a tensor
+/// without a gradient, but not a tensor whose gradient is zero.
+pub(crate) fn pack(model: &impl Module, gradients: GradientsParams, values: &mut Vec<f32>) {
+    model.visit(&mut GradientPacker {
+        gradients,
+        values,
+        flag: 1.0,
+    });
+}
+
+pub(crate) fn unpack(model: &impl Module, values: &[f32]) -> GradientsParams {
+    let mut unpacker = GradientUnpacker {
         gradients: GradientsParams::new(),
         values,
     };
-    model.visit(&mut unpack);
-    Ok(unpack.gradients)
+    model.visit(&mut unpacker);
+    unpacker.gradients
+}
+
+/// Has zeros in place of the flags, which would outweigh small gradients in a comparison.
+pub(crate) fn flat_gradient(model: &impl Module, gradients: GradientsParams) -> Vec<f32> {
+    let mut values = Vec::new();
+    model.visit(&mut GradientPacker {
+        gradients,
+        values: &mut values,
+        flag: 0.0,
+    });
+    values
 }
 
 /// Adds up how many values a model's gradients take in the flat vector that the workers average.
@@ -126,6 +147,7 @@ impl ModuleVisitor for PackedLengthCounter {
 struct GradientPacker<'a> {
     gradients: GradientsParams,
     values: &'a mut Vec<f32>,
+    flag: f32,
 }
 
 impl ModuleVisitor for GradientPacker<'_> {
@@ -134,7 +156,7 @@ impl ModuleVisitor for GradientPacker<'_> {
         if param.is_require_grad()
             && let Some(gradient) = self.gradients.remove::<D>(param.id)
         {
-            self.values.push(1.0);
+            self.values.push(self.flag);
             self.values.append(&mut read(gradient));
         }
         self.values.resize(end, 0.0);

@@ -1,26 +1,32 @@
 //! Puts our training loop into burn's `SupervisedTraining`, as a custom strategy.
 
 mod checkpoint;
+mod kept;
 mod metrics;
 mod renderer;
 mod start;
+mod supervised;
 mod training;
 
-use std::process;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use bonfire_trial::{Error, Result, Trial};
+use burn::tensor::Device;
 use burn::train::{
-    Learner, LearnerModel, LearningResult, SupervisedLearningStrategy, SupervisedTraining,
+    Learner, LearnerModel, LearningResult, SupervisedLearningStrategy,
     SupervisedTrainingEventProcessor, TrainLoader, TrainingComponents, TrainingStrategy,
     ValidLoader,
 };
 
+use self::kept::KeptModels;
 use self::metrics::TrialMetricLogger;
-use self::training::{TrainingEnd, TrainingLoop};
+pub use self::supervised::SupervisedTraining;
+use self::training::TrainingLoop;
+use crate::stage::{Stage, TrainingEnd};
 
-/// Adds [`launch_trial`](LaunchTrial::launch_trial) to `SupervisedTraining`.
+/// Adds [`launch_trial`](LaunchTrial::launch_trial) to our [`SupervisedTraining`], and to burn's.
 ///
 /// ```no_run
 /// use bonfire_burn::LaunchTrial;
@@ -33,8 +39,8 @@ pub trait LaunchTrial<M: LearnerModel> {
     /// This returns only when the training is complete, and only on the first worker; otherwise it ends the process. So the code after
     /// the call runs once, as by hand. An error of the dataset or of a metric is returned, and not left in the result.
     ///
-    /// `with_training_strategy` and `gradient_checkpointing` of the training have no effect, because burn does not show them to other
-    /// crates. Use `resources.workers` for several GPUs, and create the model on `device.autodiff().gradient_checkpointing()`.
+    /// Use this crate's [`SupervisedTraining`]. burn's own type hides its strategy and `gradient_checkpointing`, which then have no effect,
+    /// and its folder, in which a trial then leaves nothing for `LearnerSummary`.
     ///
     /// ```no_run
     /// # use burn::train::{Learner, LearnerModel, SupervisedTraining};
@@ -48,44 +54,79 @@ pub trait LaunchTrial<M: LearnerModel> {
     fn launch_trial(self, learner: Learner<M>) -> Result<LearningResult<M>>;
 }
 
-impl<M: LearnerModel> LaunchTrial<M> for SupervisedTraining<M> {
+impl<M: LearnerModel> LaunchTrial<M> for burn::train::SupervisedTraining<M> {
     fn launch_trial(mut self, learner: Learner<M>) -> Result<LearningResult<M>> {
-        static IS_LAUNCHED: AtomicBool = AtomicBool::new(false);
-        let trial = Trial::current()?;
-        let strategy = Arc::new(TrialStrategy {
-            trial,
-            metrics: TrialMetricLogger::default(),
-            end: OnceLock::new(),
-        });
-        if !trial.is_by_hand() {
-            if IS_LAUNCHED.swap(true, Ordering::Relaxed) {
-                return Err(Error::new(
-                    "a trial has the epochs and checkpoints of one Learner, but launch_trial is called again: make each training a trial of its own",
-                ));
-            }
-            self = self
-                .with_metric_logger(strategy.metrics.clone())
-                .renderer(Box::new(renderer::QuietRenderer));
+        let options = LaunchOptions::default();
+        if !Trial::current()?.is_by_hand() {
+            self = self.with_metric_logger(options.metrics.clone());
         }
-        let result = self
-            .with_training_strategy(TrainingStrategy::Custom(strategy.clone()))
-            .launch(learner);
-        match (strategy.end.get(), &result.error) {
-            (Some(Err(error)), _) => Err(error.clone()),
-            (_, Some(error)) => Err(Error::new(error)),
-            (Some(Ok(TrainingEnd::Stopped)), _) => trial.exit_stopped(),
-            _ if trial.rank() > 0 => process::exit(0),
-            _ => Ok(result),
-        }
+        launch(self, learner, options)
     }
+}
+
+/// What the loop needs beside burn's components. Only our own `SupervisedTraining` sets more than the logger.
+#[derive(Default)]
+struct LaunchOptions {
+    metrics: TrialMetricLogger,
+    folder: Option<PathBuf>,
+    kept: Option<KeptModels>,
+    /// In place of the model's device.
+    device: Option<Device>,
+    has_next_stage: bool,
+}
+
+fn launch<M: LearnerModel>(
+    mut training: burn::train::SupervisedTraining<M>,
+    learner: Learner<M>,
+    options: LaunchOptions,
+) -> Result<LearningResult<M>> {
+    let is_by_hand = Trial::current()?.is_by_hand();
+    if !is_by_hand {
+        training = training.renderer(Box::new(renderer::QuietRenderer));
+    }
+    let of_model = learner
+        .model()
+        .devices()
+        .into_iter()
+        .next()
+        .filter(Device::is_autodiff);
+    let of_model = of_model.ok_or_else(|| {
+        Error::new("the model has no weights to train: create it on device.autodiff()")
+    })?;
+    let device = options.device.clone().unwrap_or(of_model);
+    let strategy = Arc::new(TrialStrategy {
+        options,
+        device,
+        outcome: Mutex::new(None),
+    });
+    let result = training
+        .with_training_strategy(TrainingStrategy::Custom(strategy.clone()))
+        .launch(learner);
+    let outcome = strategy
+        .outcome
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .take();
+    let (stage, end) = outcome.ok_or_else(|| Error::new("burn has not started the training"))??;
+    if let Some(error) = &result.error {
+        return Err(Error::new(error));
+    }
+    // What follows must draw the same numbers, whether or not a restart has skipped this stage. This is the seed of the last batch of
+    // the validation. By hand, a program with burn's own type keeps the numbers that it has always had.
+    let seed = stage.state.seed.wrapping_add(stage.state.validated_batches);
+    stage.finish(end)?;
+    if !is_by_hand || strategy.options.folder.is_some() {
+        strategy.device.seed(seed);
+    }
+    Ok(result)
 }
 
 /// The custom strategy through which burn runs this crate's training loop.
 struct TrialStrategy {
-    trial: &'static Trial,
-    metrics: TrialMetricLogger,
+    options: LaunchOptions,
+    device: Device,
     /// How the training has ended, which `fit` has no way to return.
-    end: OnceLock<Result<TrainingEnd>>,
+    outcome: Mutex<Option<Result<(Stage, TrainingEnd)>>>,
 }
 
 impl<M: LearnerModel> SupervisedLearningStrategy<M> for TrialStrategy {
@@ -97,10 +138,20 @@ impl<M: LearnerModel> SupervisedLearningStrategy<M> for TrialStrategy {
         valid: ValidLoader<M>,
         _: usize,
     ) -> (M, SupervisedTrainingEventProcessor<M>) {
-        self.end.get_or_init(|| {
-            TrainingLoop::start(self.trial, &mut components, &mut learner, &self.metrics)?
-                .run(&train, &valid)
-        });
+        let outcome =
+            Stage::begin(components.num_epochs, !self.options.has_next_stage).and_then(|stage| {
+                let mut training = TrainingLoop {
+                    stage,
+                    components: &mut components,
+                    learner: &mut learner,
+                    options: &self.options,
+                    device: self.device.clone(),
+                    reported_at: Instant::now(),
+                };
+                let end = training.run(&train, &valid)?;
+                Ok((training.stage, end))
+            });
+        *self.outcome.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
         (learner.model(), components.event_processor)
     }
 }

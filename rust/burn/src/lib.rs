@@ -2,9 +2,9 @@
 //! runs by hand. Three lines change:
 //!
 //! ```no_run
-//! use bonfire_burn::{DataLoaderBuilder, LaunchTrial}; // instead of burn's builder
+//! use bonfire_burn::{DataLoaderBuilder, LaunchTrial, SupervisedTraining}; // instead of burn's types
 //! use burn::optim::AdamConfig;
-//! use burn::train::{Learner, LearnerModel, SupervisedTraining};
+//! use burn::train::{Learner, LearnerModel};
 //!
 //! fn train<M: LearnerModel>(training: SupervisedTraining<M>, model: M) -> bonfire_burn::Result<M> {
 //!     let optimizer = bonfire_burn::configure(AdamConfig::new())?; // takes parameters such as beta_1
@@ -13,15 +13,22 @@
 //! }
 //! ```
 //!
-//! A hand-written loop uses [`bonfire_trial`], with [`synchronize`] and [`gradients`].
+//! A hand-written loop uses [`OwnLoop`]. For full control, use [`bonfire_trial`] with [`synchronize`] and [`gradients`].
 
 mod dataset;
+mod fingerprint;
 mod gradients;
 mod learner;
 mod loader;
+mod own_loop;
+mod records;
+mod stage;
 
-pub use bonfire_trial::{Error, Result, configure};
+pub use bonfire_trial::{Error, Result, configure, own_folder};
 pub use dataset::FileDataset;
 pub use gradients::{gradients, synchronize};
-pub use learner::LaunchTrial;
+pub use learner::{LaunchTrial, SupervisedTraining};
 pub use loader::DataLoaderBuilder;
+#[doc(hidden)]
+pub use own_loop::{IntoStatePart, StateVariable};
+pub use own_loop::{OwnLoop, StatePart};

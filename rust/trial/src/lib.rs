@@ -29,19 +29,24 @@
 
 mod error;
 mod files;
+mod folder;
 #[cfg(feature = "group")]
 mod group;
 mod order;
 mod parameters;
 mod report;
 mod schedule;
+mod survey;
 mod trial;
 
 pub use error::{Error, Result};
 pub use files::Files;
+pub use folder::own_folder;
 #[cfg(feature = "group")]
 pub use group::Group;
 pub use order::{Batch, Order, Shard};
 pub use parameters::configure;
+#[doc(hidden)]
+pub use parameters::configured_settings;
 pub use report::Position;
 pub use trial::Trial;

@@ -9,6 +9,7 @@ mod tests;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::parameters::check_parameters;
 use crate::{Error, Result, Trial};
 
 /// Lanes are shuffled in windows. The windows of all lanes together have this size, in order to fit into the caches of the workers.
@@ -29,7 +30,18 @@ pub struct Order {
     rows: usize,
     batch_size: usize,
     shuffle: Option<u64>,
+    selection: RowSelection,
     pub(crate) pieces: Option<Arc<DownloadPieces>>,
+}
+
+/// Which rows an epoch has.
+#[derive(Clone, Debug)]
+enum RowSelection {
+    EachOnce,
+    /// With replacement, from a dataset of this length.
+    DrawnFrom(usize),
+    /// The rows of each batch.
+    Listed(Arc<[Vec<usize>]>),
 }
 
 /// The ranges of neighbouring rows that a worker downloads together.
@@ -91,8 +103,45 @@ impl Order {
             rows,
             batch_size,
             shuffle: None,
+            selection: RowSelection::EachOnce,
             pieces: None,
         }
+    }
+
+    /// These batches of rows in this order, such as buckets by length. Empty batches are left out.
+    ///
+    /// ```no_run
+    /// let order = bonfire_trial::Order::listed(vec![vec![4, 0, 2], vec![1, 3]]);
+    /// ```
+    pub fn listed(mut batches: Vec<Vec<usize>>) -> Order {
+        batches.retain(|batch| !batch.is_empty());
+        let rows = batches.iter().map(Vec::len).sum();
+        Order {
+            selection: RowSelection::Listed(batches.into()),
+            ..Order::new(rows, usize::MAX)
+        }
+    }
+
+    /// Gives each epoch `count` rows, which are drawn with replacement by the seeds of [`Order::shuffle`] and of the trial.
+    ///
+    /// ```no_run
+    /// let order = bonfire_trial::Order::sampled(1_000_000, 25_000, 64);
+    /// ```
+    pub fn sampled(rows: usize, count: usize, batch_size: usize) -> Order {
+        let count = if rows == 0 { 0 } else { count };
+        Order {
+            selection: RowSelection::DrawnFrom(rows),
+            ..Order::new(count, batch_size)
+        }
+    }
+
+    /// The number of rows in an epoch.
+    ///
+    /// ```
+    /// assert_eq!(bonfire_trial::Order::sampled(1_000_000, 25_000, 64).rows(), 25_000);
+    /// ```
+    pub fn rows(&self) -> usize {
+        self.rows
     }
 
     /// Shuffles the rows for each epoch, by this seed and by [`Trial::seed`].
@@ -119,6 +168,7 @@ impl Order {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn batches(&self, trial: &Trial, epoch: usize, rows_done: usize) -> Result<Vec<Batch>> {
+        check_parameters()?;
         trial.note_followed("train.virtual_shards");
         let shards = trial.virtual_shards();
         let workers = trial.workers();
@@ -145,6 +195,9 @@ impl Order {
     /// ```
     pub fn whole_batches(&self, trial: &Trial, epoch: usize) -> Result<Vec<Batch>> {
         let mut batches = self.divide(trial.seed(), epoch, 0, 1, 0..1)?;
+        if matches!(self.selection, RowSelection::Listed(_)) {
+            return Ok(batches);
+        }
         let rows: Vec<_> = batches
             .iter()
             .flat_map(|batch| &batch.shards[0].rows)
@@ -193,23 +246,47 @@ impl Order {
                 shards: parts.collect(),
             }
         };
-        Ok(self.steps(rows_done).map(batch).collect())
+        Ok(self.steps(rows_done).into_iter().map(batch).collect())
     }
 
-    fn steps(&self, rows_done: usize) -> impl Iterator<Item = Range<usize>> {
+    fn steps(&self, rows_done: usize) -> Vec<Range<usize>> {
+        if let RowSelection::Listed(batches) = &self.selection {
+            let mut end = 0;
+            let steps = batches.iter().map(|batch| {
+                end += batch.len();
+                end - batch.len()..end
+            });
+            return steps.filter(|step| step.end > rows_done).collect();
+        }
         let starts = (rows_done..self.rows).step_by(self.batch_size);
-        starts.map(|start| start..self.rows.min(start.saturating_add(self.batch_size)))
+        starts
+            .map(|start| start..self.rows.min(start.saturating_add(self.batch_size)))
+            .collect()
     }
 
     /// A short last batch has fewer shards instead of tiny shards, which would spoil the statistics of batch normalisation.
     fn shards_of(&self, step: Range<usize>, shards: usize) -> impl Iterator<Item = Range<usize>> {
-        let usual_rows = (self.batch_size.min(self.rows) / shards).max(1);
+        let usual_rows = match self.selection {
+            RowSelection::Listed(_) => 1,
+            _ => (self.batch_size.min(self.rows) / shards).max(1),
+        };
         let used = step.len().div_ceil(usual_rows).min(shards);
         (0..used).map(move |index| part(&step, index, used))
     }
 
     /// The row at each position of an epoch.
     fn sequence(&self, key: u64, shards: usize) -> Vec<usize> {
+        match &self.selection {
+            RowSelection::EachOnce => self.permutation(key, shards),
+            RowSelection::DrawnFrom(rows) => {
+                let draw = |position| (derive(key, position) % *rows as u64) as usize;
+                (0..self.rows as u64).map(draw).collect()
+            }
+            RowSelection::Listed(batches) => batches.concat(),
+        }
+    }
+
+    fn permutation(&self, key: u64, shards: usize) -> Vec<usize> {
         let mut sequence: Vec<_> = (0..self.rows).collect();
         match (self.shuffle, &self.pieces) {
             (None, _) => {}

@@ -9,7 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
 
-use crate::{Error, Result, Trial};
+use crate::parameters::check_parameters;
+use crate::{Error, Result, Trial, survey};
 
 /// These keys of a line are not metrics.
 const RESERVED_KEYS: [&str; 5] = ["epoch", "step", "checkpoint", "shard", "bonfire"];
@@ -42,6 +43,7 @@ impl Trial {
         at: Position,
         metrics: impl IntoIterator<Item = (N, f64)>,
     ) -> Result<()> {
+        check_parameters()?;
         let mut line = json!({ "epoch": at.epoch, "step": at.step });
         let mut shown = format!("epoch {}  step {}", at.epoch, at.step);
         for (name, value) in metrics {
@@ -52,6 +54,7 @@ impl Trial {
                 )));
             }
             lock(&self.schedule).add_value(at, name, value);
+            survey::note_metric(name, value, at.step);
             // As a number, NaN would become null, and the worker would not see that the training has diverged.
             line[name] = if value.is_finite() {
                 json!(value)
@@ -112,6 +115,7 @@ impl Trial {
         write: impl FnOnce(&Path) -> std::result::Result<(), Box<dyn std::error::Error>>,
     ) -> Result<()> {
         static SAVES: AtomicU64 = AtomicU64::new(1);
+        survey::note_checkpoint();
         let Some(saves) = self.saves_folder.as_ref().filter(|_| self.rank() == 0) else {
             return Ok(());
         };
@@ -140,7 +144,7 @@ impl Trial {
         }
     }
 
-    fn append(&self, line: &Value) -> Result<()> {
+    pub(crate) fn append(&self, line: &Value) -> Result<()> {
         let Some(path) = self.metrics_file.as_ref().filter(|_| self.rank() == 0) else {
             return Ok(());
         };
@@ -151,6 +155,6 @@ impl Trial {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

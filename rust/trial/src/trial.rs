@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::schedule::CheckpointSchedule;
-use crate::{Error, Result};
+use crate::{Error, Result, survey};
 
 /// The default of `train.seed`, so that a run by hand equals a trial.
 const DEFAULT_SEED: u64 = 17;
@@ -37,6 +37,10 @@ pub struct Trial {
     seed: u64,
     epochs: Option<usize>,
     resume: Option<PathBuf>,
+    /// `SWEEP/NUMBER`.
+    pub(crate) label: Option<String>,
+    /// Whether the working directory is the user's own folder.
+    pub(crate) is_in_place: bool,
     stop_file: Option<PathBuf>,
     has_sigterm: OnceLock<Arc<AtomicBool>>,
     pub(crate) metrics_file: Option<PathBuf>,
@@ -55,6 +59,8 @@ struct TrialPlan {
     by_steps: bool,
     virtual_shards: Option<NonZeroUsize>,
     saves: CheckpointSchedule,
+    trial: Option<String>,
+    in_place: bool,
     parameters: Value,
     /// This and `parent` are only in the output of `bonfire trial show`, with which a trial is repeated by hand.
     spec: Value,
@@ -107,6 +113,8 @@ impl Trial {
             Some(_) => (number_from_env("RANK")?, number_from_env("WORLD_SIZE")?),
             None => (None, None),
         };
+        // Under `bonfire init`, the program behaves as in a trial.
+        let metrics_file = metrics_file.or_else(|| Some(survey::folder()?.join("metrics")));
         let workers = workers.map_or(1, NonZeroUsize::get);
         let virtual_shards = number_from_env("BONFIRE_VIRTUAL_SHARDS")?.or(plan.virtual_shards());
         let resume = path_from_env("BONFIRE_RESUME");
@@ -122,6 +130,8 @@ impl Trial {
             seed: number_from_env("BONFIRE_SEED")?.unwrap_or(plan.seed()),
             epochs: plan.epochs.filter(|_| !plan.by_steps),
             resume,
+            label: plan.trial,
+            is_in_place: plan.in_place,
             stop_file: path_from_env("BONFIRE_STOP"),
             has_sigterm: OnceLock::new(),
             metrics_file,

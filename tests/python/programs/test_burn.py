@@ -33,13 +33,6 @@ def losses_in_files(folder):
     return [float(log.read_text().split()[-1].split(",")[0]) for log in logs]
 
 
-def pause_and_resume(fleet, trial):
-    fleet.wait_for_line(trial, "waits for a pause")
-    fleet.run("sweep", "pause", "last")
-    fleet.until(trial, lambda: fleet.json("trial", "show", trial)["attempt_history"][0]["ended"])
-    fleet.run("sweep", "resume", "last")
-
-
 @pytest.mark.parametrize("switches", ["", "accumulate sgd frozen groups", "patience"])
 def test_by_hand_it_has_the_weights_output_and_files_of_burn_alone(variants, tmp_path, switches):
     def run(mode):
@@ -91,7 +84,7 @@ def test_the_document_of_a_trial_repeats_it_by_hand(fleet, variants, tmp_path, p
     assert "build-changed" in [warning["topic"] for warning in fleet.sweep(other)["warnings"]]
 
 
-@pytest.mark.parametrize(("name", "workers"), [("learner", 1), ("learner", 2), ("own-loop", 2)])
+@pytest.mark.parametrize(("name", "workers"), [("learner", 1), ("learner", 2), ("own-loop", 2), ("bare-loop", 2)])
 def test_an_example_that_loses_a_worker_has_the_weights_of_a_run_by_hand(fleet, tmp_path, name, workers):
     program, parameters = needs.rust_programs() / name, SMALL | {"epochs": 9}
     expected = printed(by_hand(tmp_path, [program], parameters, shards=workers))
@@ -119,7 +112,7 @@ def test_a_pause_within_an_epoch_changes_nothing(fleet, variants, tmp_path, swit
     command = [variants, *switches.split()]
     expected = printed(by_hand(tmp_path, command, SMALL, shards))
     trial = fleet.submit(command, SMALL, train={"virtual_shards": shards}, resources={"workers": workers})
-    pause_and_resume(fleet, trial)
+    fleet.pause_and_resume(trial)
     assert printed(fleet.complete(trial)) == expected
     assert fleet.starts(trial) == [0, step]
     assert fleet.values(trial) == losses_in_files(tmp_path)
@@ -130,7 +123,7 @@ def test_a_pause_within_an_epoch_changes_nothing(fleet, variants, tmp_path, swit
 def test_a_pause_in_a_long_validation_keeps_the_trained_epoch(fleet, variants, tmp_path):
     command, parameters = [variants, "sorted", "slow-validation", "hold-valid-1"], SMALL | {"images": 96, "epochs": 1}
     trial = fleet.submit(command, parameters, resources={"workers": 2})
-    pause_and_resume(fleet, trial)
+    fleet.pause_and_resume(trial)
     log = fleet.complete(trial)
     assert "0 epochs and 96 rows are done" in log
     assert printed(log) == printed(by_hand(tmp_path, command, parameters, shards=2))

@@ -29,7 +29,7 @@ def check_new_lock_file(folder):
 def test_the_manual_has_the_lines_of_the_example(tmp_path):
     manifest = tomllib.loads((outside("burn", tmp_path) / "Cargo.toml").read_text())
     del manifest["package"], manifest["profile"]
-    manifest["dependencies"] = {name: one for name, one in manifest["dependencies"].items() if one.get("optional")}
+    manifest["dependencies"] = {name: one for name, one in manifest["dependencies"].items() if "optional" in one}
     assert tomllib.loads(recipe("rust.md")) == manifest
 
 

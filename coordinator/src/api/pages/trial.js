@@ -158,7 +158,7 @@ export function trialPage(sweepName, wanted) {
       ["Forked from", trial.parent && trialLink(trial.parent.split("@")[0], trial.parent)],
       ["Repeats", sweep.tags.repeat_of && trialLink(sweep.tags.repeat_of)],
       ["Registered as", versions?.length > 0 && versions],
-      ["Exact", !trial.exact && "no: the hardware, the version or the virtual shards changed after it began"],
+      ["Exact", !trial.exact && "no: the hardware, the version, the virtual shards or the rows changed after it began"],
     ]);
     const searched = Object.entries(trial.parameters).map(([name, value]) => [name, text(value)]);
     const parameters = [...new Map([...(related?.run.params ?? []), ...searched])];

@@ -14,6 +14,8 @@ const WARNINGS_MAX: usize = 32;
 const TRIALS_MAX: usize = 10;
 /// The topic of the warning that a program's epoch 0 was an evaluation before its training. Later trials take its epochs as they are.
 pub const UNTRAINED_EPOCH: &str = "untrained-epoch";
+/// The topic of the warning that a program has read other training rows after a restart, or on another worker.
+const ROWS_DIFFER: &str = "rows-differ";
 
 /// A sign that the results of a sweep are not what its user wants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -122,6 +124,11 @@ impl Cluster {
         let Some(sweep) = self.sweep_mut(id.trial.sweep).ok().filter(|_| is_latest) else {
             return;
         };
+        if topic == ROWS_DIFFER
+            && let Ok(trial) = sweep.live_mut(id.trial.number)
+        {
+            trial.exact = false;
+        }
         sweep.findings.add_warning(id.trial.number, topic, text);
     }
 

@@ -48,6 +48,8 @@ pub struct SanityChecks {
     is_epoch_counted: bool,
     /// See [`ProgramNote::Summary`].
     summary: Option<String>,
+    /// See [`ProgramNote::Unconfigured`].
+    unconfigured: Option<String>,
     /// The spec's settings for `bonfire-trial` that no [`ProgramNote::Follows`] has named yet.
     ignored_settings: Vec<&'static str>,
 }
@@ -234,6 +236,7 @@ impl ReportReader<'_> {
             ProgramNote::Follows(setting) => {
                 self.checks.ignored_settings.retain(|name| *name != setting)
             }
+            ProgramNote::Unconfigured(problem) => self.checks.unconfigured = problem,
             ProgramNote::Summary(line) => self.checks.summary = line,
             ProgramNote::Warning(topic, text) => self.warn(&topic, &text),
             ProgramNote::EventFile(_) | ProgramNote::Time(_) | ProgramNote::Printed(_) => {}
@@ -250,6 +253,9 @@ impl ReportReader<'_> {
     }
 
     fn check_parameters(&mut self, has_ended: bool) {
+        if has_ended && let Some(problem) = self.checks.unconfigured.take() {
+            self.warn("unused-parameter", &problem);
+        }
         let unread = self.sources.unread.as_mut();
         if let Some(text) = unread.and_then(|unread| unread.warning(has_ended)) {
             self.warn("unused-parameter", &text);

@@ -64,6 +64,8 @@ pub enum ProgramNote {
     Printed(Duration),
     /// The program follows this setting of the spec, through the crate `bonfire-trial`.
     Follows(String),
+    /// Why a parameter fits none of the calls of `configure` in `bonfire-trial` so far. A later call may still take the parameter.
+    Unconfigured(Option<String>),
     /// A topic and a text.
     Warning(String, String),
 }

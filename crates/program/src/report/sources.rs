@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use bonfire_domain::order::FirstEpoch;
 use bonfire_domain::spec::{Program, Spec};
-use bonfire_launch::parameter_file::ParameterFile;
 use bonfire_runtime::executor::trial::Trial;
 
-use super::checks::{changed_rates, parameters::UnreadParameters};
+use super::checks::changed_rates;
+use super::checks::parameters::{UnreadParameters, only_in_plan};
 use super::metrics::{MetricsFile, MetricsLine, ProgramNote};
 use super::own_epochs::OwnEpochAligner;
 use super::tensorboard::EventFiles;
@@ -61,13 +61,8 @@ impl ReportSources {
             variables.insert(OBSERVE_VARIABLE.to_owned(), observed.join(","));
         }
         let unread = || {
-            let file = program
-                .parameter_file
-                .as_ref()
-                .and_then(|name| ParameterFile::read(&folder.work.join(name)).ok());
-            let mut parameters = order.parameters.clone();
-            parameters.retain(|name, _| file.as_ref().is_none_or(|file| !file.has(name)));
-            UnreadParameters::watch(program, sweep, &parameters, &folder.params)
+            let names = only_in_plan(program, sweep, &order.parameters, &folder.work);
+            UnreadParameters::watch(names, &folder.params)
         };
         let first_epoch = if reads_events {
             order.first_epoch

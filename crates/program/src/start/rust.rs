@@ -11,6 +11,7 @@ use bonfire_domain::spec::Period;
 use serde_json::{Value, json};
 
 use super::{ProgramLaunch, set_path};
+use crate::report::checks::parameters::only_in_plan;
 
 /// burn's GPU backends take their settings from the first of these files in the working directory.
 const KERNEL_SETTINGS: [&str; 4] = ["cubecl.toml", "CubeCL.toml", "burn.toml", "Burn.toml"];
@@ -34,6 +35,18 @@ impl ProgramLaunch<'_> {
         let spec = &self.trial.spec;
         if spec.virtual_shards() > 1 {
             plan["virtual_shards"] = json!(spec.virtual_shards());
+        }
+        let parameters = &trial.begin.order.parameters;
+        let needed = only_in_plan(self.program, self.sweep, parameters, &self.folder.work);
+        let passed: Vec<_> = parameters
+            .keys()
+            .filter(|name| !needed.contains(name))
+            .collect();
+        if !passed.is_empty() {
+            plan["passed"] = json!(passed);
+        }
+        if self.folder.is_in_place() {
+            plan["in_place"] = json!(true);
         }
         if self.program.by_steps {
             plan["by_steps"] = json!(true);

@@ -1,10 +1,10 @@
 //! burn's Learner. The three marked lines make it a trial.
 
-use bonfire_burn::{DataLoaderBuilder, LaunchTrial}; // 1: instead of burn's DataLoaderBuilder
+use bonfire_burn::{DataLoaderBuilder, LaunchTrial, SupervisedTraining}; // 1: instead of burn's
 use burn::lr_scheduler::cosine::CosineAnnealingLrSchedulerConfig;
 use burn::prelude::*;
+use burn::train::Learner;
 use burn::train::metric::{AccuracyMetric, LossMetric};
-use burn::train::{Learner, SupervisedTraining};
 use shapes::Settings;
 use shapes::data::{ImageBatcher, Shapes};
 

@@ -1,81 +1,46 @@
-//! A hand-written loop that continues exactly after any step, on any number of workers.
+//! A hand-written loop. The marked lines make it a trial that continues exactly after any step, on any number of workers.
 
-use bonfire_trial::{Error, Group, Order, Position, Trial};
-use burn::data::dataloader::batcher::Batcher;
-use burn::data::dataset::Dataset;
+use bonfire_burn::{DataLoaderBuilder, OwnLoop, state}; // 1: instead of burn's DataLoaderBuilder
 use burn::optim::GradientsParams;
 use burn::prelude::*;
 use shapes::Settings;
 use shapes::data::{ImageBatcher, Shapes};
 
-#[derive(Config, Debug)]
-struct Done {
-    /// Of all epochs together.
-    rows: usize,
-    steps: u64,
-}
-
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let settings = bonfire_trial::configure(Settings::new())?;
-    let trial = Trial::current()?;
-    let mut group = Group::join(trial)?;
+    let settings = bonfire_burn::configure(Settings::new())?; // 2: takes the parameters
     let device = shapes::device().autodiff();
-    device.seed(trial.seed());
-
-    let mut model = bonfire_burn::synchronize(settings.model.init(&device), &mut group)?;
-    let mut optimizer = settings.optimizer.init();
-    let mut done = Done::new(0, 0);
-    if let Some(folder) = trial.resume() {
-        model = model.try_load_file(folder.join("model.bpk"))?;
-        optimizer = optimizer.load(folder.join("optimizer.bpk"))?;
-        done = Done::load(folder.join("done.json"))?;
-    }
+    device.seed(42);
 
     let [train, valid] = Shapes::splits(settings.images);
-    let valid = ImageBatcher.batch(
-        valid.get_many((0..valid.len()).collect())?,
-        &shapes::device(),
-    );
-    let rows = train.len();
-    let epochs = trial.epochs().unwrap_or(settings.epochs);
-    let order = Order::new(rows, settings.batch_size).shuffle(42);
-    for epoch in done.rows / rows..epochs {
-        for batch in order.batches(trial, epoch, done.rows % rows)? {
-            let gradients = bonfire_burn::gradients(&model, &mut group, &batch, |shard| {
-                device.seed(shard.seed);
-                let images = train.get_many(shard.rows.clone()).map_err(Error::new)?;
-                let loss = model.classify(ImageBatcher.batch(images, &device)).loss;
-                Ok(GradientsParams::from_grads(loss.backward(), &model))
-            })?;
-            model = optimizer.step(settings.lr, model, gradients);
-            done = Done::new(done.rows + batch.positions.len(), done.steps + 1);
+    let loader = || DataLoaderBuilder::new(ImageBatcher).batch_size(settings.batch_size);
+    let train = loader().shuffle(42).set_device(device.clone()).build(train);
+    let valid = loader().set_device(shapes::device()).build(valid);
+    let mut model = settings.model.init(&device);
+    let mut optimizer = settings.optimizer.init();
 
-            let at = Position {
-                epoch: done.rows as f64 / rows as f64,
-                step: done.steps,
+    let mut run = OwnLoop::new(&train, 1..=settings.epochs).validation(&valid); // 3
+    // 4 and 5: instead of the two `for` loops. These calls save and restore the named variables.
+    while let Some(epoch) = run.next_epoch(state!(model, optimizer))? {
+        while let Some(batch) = run.next_batch(state!(model, optimizer))? {
+            let loss = model.classify(batch).loss;
+            let gradients = GradientsParams::from_grads(loss.backward(), &model);
+            // Only for several workers or virtual shards.
+            let Some(gradients) = run.average(&model, gradients)? else {
+                continue;
             };
-            if batch.positions.end == rows && trial.rank() == 0 {
-                let loss = model.valid().classify(valid.clone()).loss.into_scalar();
-                trial.log(at, [("valid.loss", loss), ("lr", settings.lr)])?;
-            }
-            let [must_stop] = group.any([trial.should_stop()])?;
-            if trial.should_save(at) || must_stop || done.rows == epochs * rows {
-                trial.save(at, |folder| {
-                    model.clone().save_file(folder.join("model.bpk"))?;
-                    optimizer.save(folder.join("optimizer.bpk"))?;
-                    Ok(done.save(folder.join("done.json"))?)
-                })?;
-            }
-            if must_stop {
-                trial.exit_stopped();
-            }
+            model = optimizer.step(settings.lr, model, gradients);
         }
+        let mut loss = 0.0;
+        for batch in valid.iter() {
+            let output = model.valid().classify(batch?);
+            let share = output.targets.dims()[0] as f64 / valid.num_items() as f64;
+            loss += share * output.loss.into_scalar::<f64>();
+        }
+        println!("the loss after epoch {epoch} is {loss:.4}");
+        run.log([("valid.loss", loss)])?; // 6
     }
 
-    if trial.rank() == 0 {
-        println!("checksum of the weights: {}", model.checksum());
-        std::fs::create_dir_all("out")?;
-        model.save_file("out/model.bpk")?;
-    }
-    Ok(())
+    println!("checksum of the weights: {}", model.checksum());
+    std::fs::create_dir_all("out")?;
+    Ok(model.save_file("out/model.bpk")?)
 }

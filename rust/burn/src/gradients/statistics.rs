@@ -11,10 +11,10 @@ use burn::tensor::{DType, Tensor};
 use super::{read, tensor_like};
 
 /// The statistics of a model before a step, in the order of a visit.
-pub(super) struct RunningStatistics(Vec<(ParamId, Vec<f32>)>);
+pub(crate) struct RunningStatistics(Vec<(ParamId, Vec<f32>)>);
 
 /// burn holds the update of a pass back until the next pass, so a record would lack it. Making a module for validation applies the update.
-pub(super) fn apply_pending_update(model: &impl Module) {
+pub(crate) fn apply_pending_update(model: &impl Module) {
     model.valid();
 }
 

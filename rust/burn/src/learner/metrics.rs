@@ -1,17 +1,18 @@
 //! Receives burn's metrics, and answers the questions of its early stopping, also about the epochs before a restart.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
 
 use burn::train::logger::MetricLogger;
 use burn::train::metric::store::{Aggregate, EpochSummary, EventStoreClient, MetricsUpdate, Split};
 use burn::train::metric::{MetricDefinition, MetricId, NumericEntry};
 
+use crate::stage::MetricHistory;
+
 /// Only this logger has a value for this name.
 const PROBE: &str = "bonfire probe";
-
-/// The values of the metrics by epoch, and by a name such as `valid.loss`. The values are texts, because JSON has no NaN.
-pub type MetricHistory = BTreeMap<usize, BTreeMap<String, String>>;
 
 /// A metric logger that keeps the values in memory. The training loop shares the logger with burn's thread for loggers.
 #[derive(Clone, Default)]
@@ -25,12 +26,33 @@ pub struct LoggedMetrics {
     pub latest: BTreeMap<String, f64>,
     /// Whether somebody has asked for a metric of the training rows.
     pub is_train_read: bool,
+    /// As burn spells them.
     names: HashMap<MetricId, String>,
 }
 
 impl TrialMetricLogger {
     pub fn lock(&self) -> MutexGuard<'_, LoggedMetrics> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes the files from which `LearnerSummary` reads. Each has only the value of its whole epoch.
+    pub fn write_files(&self, folder: &Path) -> io::Result<()> {
+        let logged = self.lock();
+        for (epoch, values) in &logged.history {
+            for split in [Split::Train, Split::Valid] {
+                let folder = folder.join(format!("{split}/epoch-{epoch}"));
+                for name in logged.names.values() {
+                    if let Some(value) = values.get(&format!("{split}.{}", plain_name(name))) {
+                        fs::create_dir_all(&folder)?;
+                        fs::write(
+                            folder.join(name.replace([' ', '/'], "_") + ".log"),
+                            format!("{value},final\n"),
+                        )?;
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     pub fn of_epoch(&self, epoch: usize) -> BTreeMap<String, f64> {
@@ -53,14 +75,14 @@ impl MetricLogger for TrialMetricLogger {
     fn log_metric_definition(&mut self, definition: MetricDefinition) {
         self.lock()
             .names
-            .insert(definition.metric_id, plain_name(&definition.name));
+            .insert(definition.metric_id, definition.name.to_string());
     }
 
     fn log(&mut self, update: MetricsUpdate, _: usize, _: &Split) {
         let mut values = self.lock();
         let named = update.entries_numeric.into_iter().filter_map(|update| {
             Some((
-                values.names.get(&update.entry.metric_id)?.clone(),
+                plain_name(values.names.get(&update.entry.metric_id)?),
                 update.numeric_entry?.current(),
             ))
         });

@@ -15,7 +15,7 @@ impl MetricsRendererTraining for QuietRenderer {
     fn update_train(&mut self, _: MetricState) {}
     fn update_valid(&mut self, _: MetricState) {}
 
-    /// A trial writes no files of metrics, so a summary would describe an earlier run by hand.
+    /// With burn's own `SupervisedTraining`, a trial writes no files of metrics, so a summary would describe an earlier run by hand.
     fn on_train_end(
         &mut self,
         _: Option<LearnerSummary>,

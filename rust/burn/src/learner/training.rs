@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bonfire_trial::{Batch, Error, Group, Position, Result, Trial};
+use bonfire_trial::{Batch, Error, Result};
 use burn::data::dataloader::DataLoaderIterator;
 use burn::optim::GradientsAccumulator;
 use burn::tensor::Device;
@@ -14,117 +14,100 @@ use burn::train::{
     TrainStep, TrainingComponents, TrainingItem, ValidLoader,
 };
 
-use super::checkpoint::{self, TrainingState};
-use super::metrics::{self, TrialMetricLogger};
+use super::{LaunchOptions, checkpoint, metrics};
 use crate::loader::{self, EpochRequest};
+use crate::records::param_ids;
+use crate::stage::{RemainingEpoch, Stage, StateFile, TrainingEnd};
 
 /// Time between two reports within an epoch.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// A stopped program has 50 seconds. A validation that goes on for this long is given up, so that the trained epoch can be saved.
 const VALIDATION_GRACE: Duration = Duration::from_secs(10);
 
-/// Why the training loop has ended.
-#[derive(Clone, Copy)]
-pub enum TrainingEnd {
-    Complete,
-    /// The training has saved a checkpoint, and can continue.
-    Stopped,
-}
-
 /// One worker's training loop, which trains, validates, reports metrics and saves checkpoints.
-pub struct TrainingLoop<'a, M: LearnerModel> {
-    pub trial: &'static Trial,
+pub(super) struct TrainingLoop<'a, M: LearnerModel> {
+    pub stage: Stage,
     pub components: &'a mut TrainingComponents<M>,
     pub learner: &'a mut Learner<M>,
-    pub metrics: &'a TrialMetricLogger,
+    pub options: &'a LaunchOptions,
     pub device: Device,
-    pub group: Group,
-    pub state: TrainingState,
-    pub saved_step: Option<u64>,
     pub reported_at: Instant,
 }
 
 impl<M: LearnerModel> TrainingLoop<'_, M> {
-    pub fn run(mut self, train: &TrainLoader<M>, valid: &ValidLoader<M>) -> Result<TrainingEnd> {
+    pub fn run(&mut self, train: &TrainLoader<M>, valid: &ValidLoader<M>) -> Result<TrainingEnd> {
         let train = train.to_device(&self.device);
         let valid = valid.to_device(&self.device.clone().inner());
-        let rows = train.num_items();
-        if rows == 0 {
-            return Err(Error::new("the dataset for training is empty"));
-        }
-        // Early stopping has no record, so the finished epochs are replayed.
-        let mut has_converged = false;
-        for epoch in self.components.checkpoint.unwrap_or(0) + 1..=self.state.epochs {
-            has_converged = self.has_converged(epoch)?;
-        }
+        self.stage.train = loader::handle_of(&*train);
+        self.stage.valid = loader::handle_of(&*valid);
+        let has_converged = self.start(&train)?;
         let mut end = self.agree_on_end(has_converged)?;
+        if self.stage.lacks_checkpoint() {
+            self.save()?;
+        }
         loop {
             if let Some(end) = end {
+                self.write_metric_files()?;
                 return Ok(end);
             }
             end = self.train_epoch(&train)?;
             if end.is_none() {
-                let has_converged = self.trial.rank() == 0 && self.finish_epoch(&valid)?;
-                if self.trial.rank() > 0 {
-                    self.count_epoch();
+                let has_converged = self.stage.trial.rank() == 0 && self.finish_epoch(&valid)?;
+                if self.stage.trial.rank() > 0 {
+                    self.stage.state.count_epoch();
                 }
                 end = self.agree_on_end(has_converged)?;
             }
-            if self.trial.should_save(self.position()) || end.is_some() {
+            if self.stage.is_save_due() || end.is_some() {
                 self.save()?;
             }
         }
     }
 
-    /// All workers must end after the same step. Only the first worker knows whether an epoch is validated.
+    fn write_metric_files(&mut self) -> Result<()> {
+        let trial = self.stage.trial;
+        let Some(folder) = self
+            .options
+            .folder
+            .as_ref()
+            .filter(|_| !trial.is_by_hand() && trial.rank() == 0)
+        else {
+            return Ok(());
+        };
+        self.wait_for_metrics()?;
+        let written = self.options.metrics.write_files(folder);
+        written.map_err(|e| {
+            Error::new(format!(
+                "cannot write the metrics to {}: {e}",
+                folder.display()
+            ))
+        })
+    }
+
     fn agree_on_end(&mut self, has_converged: bool) -> Result<Option<TrainingEnd>> {
         let interrupter = &self.components.interrupter;
         if let Some(error) = interrupter.error() {
             return Err(Error::new(error));
         }
-        let is_last = self.trial.rank() == 0 && self.state.epochs >= self.components.num_epochs;
-        let is_complete = has_converged || is_last || interrupter.should_stop();
-        Ok(
-            match self.group.any([is_complete, self.trial.should_stop()])? {
-                [true, _] => Some(TrainingEnd::Complete),
-                [_, true] => Some(TrainingEnd::Stopped),
-                _ => None,
-            },
-        )
+        self.stage
+            .agree_on_end(has_converged || interrupter.should_stop())
     }
 
     /// Returns `None` after the last batch.
     fn train_epoch(&mut self, loader: &TrainLoader<M>) -> Result<Option<TrainingEnd>> {
-        let epoch = self.state.epochs + 1;
-        let rows = loader.num_items();
-        let request = EpochRequest {
-            epoch,
-            rows_done: Some(self.state.rows_done),
-            seed: self.state.seed,
-        };
-        let (mut inputs, response) = loader::request(&**loader, request);
-        let response = response.ok_or_else(|| {
-            Error::new("the loader for training cannot continue within an epoch: build it with bonfire_burn::DataLoaderBuilder")
-        })?;
-        let batches = response.batches?;
-        // A loader of the user's may wrap ours, together with others.
-        if batches
-            .last()
-            .is_some_and(|last| last.positions.end != rows)
-        {
-            return Err(Error::new(
-                "the loader for training combines several loaders: combine their datasets instead",
-            ));
-        }
-        self.check_rows(rows, response.shuffle)?;
+        let epoch = self.stage.state.epochs + 1;
+        let RemainingEpoch {
+            batches,
+            mut inputs,
+        } = self.stage.begin_epoch(&**loader)?;
         // The checkpoint is from a validation that was given up.
         if batches.is_empty() {
             return Ok(None);
         }
-        self.state.lacks_train_metrics = self.state.rows_done > 0;
+        self.stage.state.lacks_train_metrics = self.stage.state.rows_done > 0;
         self.send(LearnerEvent::StartSplit {
             epoch_number: epoch,
-            total_items: rows,
+            total_items: self.stage.state.epoch_rows,
         })?;
         let mut steps = batches.chunks(self.components.grad_accumulation.unwrap_or(1));
         let mut end = None;
@@ -136,7 +119,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
             if steps.len() > 0 {
                 self.report_progress()?;
                 end = self.agree_on_end(false)?;
-                if self.trial.should_save(self.position()) {
+                if self.stage.is_save_due() {
                     self.save()?;
                 }
             }
@@ -155,12 +138,10 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         for (number, batch) in (1..).zip(batches) {
             let model = self.learner.model();
             let mut outputs = Vec::new();
-            let gradients = crate::gradients(&model, &mut self.group, batch, |shard| {
-                let input = inputs
-                    .next()
-                    .ok_or_else(|| Error::new("the loader for training has left out batches"))?;
+            let gradients = crate::gradients(&model, &mut self.stage.group, batch, |shard| {
+                let input = loader::next_input(inputs)?;
                 self.device.seed(shard.seed);
-                let output = self.learner.train_step(input.map_err(Error::new)?);
+                let output = self.learner.train_step(input);
                 outputs.push(output.item);
                 Ok(output.grads)
             })?;
@@ -168,15 +149,15 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
             if number == batches.len() {
                 self.learner.lr_step();
                 self.learner.optimizer_step(accumulated.grads());
-                self.state.step += 1;
+                self.stage.state.step += 1;
             }
-            self.state.rows_done = batch.positions.end;
-            self.state.batches_done += 1;
+            self.stage.state.rows_done = batch.positions.end;
+            self.stage.state.batches_done += 1;
             for output in outputs {
                 let item = TrainingItem::new(
                     output,
                     inputs.progress(),
-                    Some(self.state.batches_done),
+                    Some(self.stage.state.batches_done),
                     Some(self.learner.lr_current()),
                 );
                 self.send(LearnerEvent::ProcessedItem(item))?;
@@ -187,15 +168,17 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
 
     /// On the first worker: validates and reports an epoch. Returns whether early stopping ends the training.
     fn finish_epoch(&mut self, loader: &ValidLoader<M>) -> Result<bool> {
-        let epoch = self.state.epochs + 1;
+        let epoch = self.stage.state.epochs + 1;
         if !self.validate(epoch, loader)? {
             return Ok(false);
         }
         self.send(LearnerEvent::EndEpoch(epoch))?;
-        self.count_epoch();
+        self.stage.state.count_epoch();
         self.wait_for_metrics()?;
-        let mut values = self.metrics.of_epoch(epoch);
-        values.retain(|name, _| !(self.state.lacks_train_metrics && name.starts_with("train.")));
+        let mut values = self.options.metrics.of_epoch(epoch);
+        values.retain(|name, _| {
+            !(self.stage.state.lacks_train_metrics && name.starts_with("train."))
+        });
         self.report(values)?;
         if let Some(checkpointer) = &mut self.components.checkpointer {
             checkpointer.checkpoint(self.learner, epoch, &self.components.event_store);
@@ -206,7 +189,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
     /// Returns false if the validation is given up, because the training must end.
     fn validate(&mut self, epoch: usize, loader: &ValidLoader<M>) -> Result<bool> {
         let model = self.learner.model().valid();
-        let seed = self.state.seed;
+        let seed = self.stage.state.seed;
         let mut send = |event| {
             self.components
                 .event_processor
@@ -225,12 +208,13 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 seed,
             },
         );
-        // See `position`: the only step of an epoch cannot be saved before its validation.
-        let can_save = self.state.batches_done > self.components.grad_accumulation.unwrap_or(1);
+        // See `TrainingState::position`: the only step of an epoch cannot be saved before its validation.
+        let can_save =
+            self.stage.state.batches_done > self.components.grad_accumulation.unwrap_or(1);
         let mut number = 0;
         let mut stopped_at = None;
         while let Some(input) = inputs.next() {
-            let is_late = self.trial.should_stop()
+            let is_late = self.stage.trial.should_stop()
                 && stopped_at.get_or_insert_with(Instant::now).elapsed() > VALIDATION_GRACE;
             if (is_late && can_save) || self.components.interrupter.should_stop() {
                 return Ok(false);
@@ -245,65 +229,40 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 None,
             )))?;
         }
+        self.stage.state.validated_batches = number as u64;
         send(LearnerEvent::EndSplit(epoch))?;
         Ok(true)
     }
 
-    fn count_epoch(&mut self) {
-        self.state.epochs += 1;
-        self.state.rows_done = 0;
-        self.state.batches_done = 0;
-    }
-
-    fn has_converged(&mut self, epoch: usize) -> Result<bool> {
-        self.metrics.lock().is_train_read = false;
+    pub fn has_converged(&mut self, epoch: usize) -> Result<bool> {
+        self.options.metrics.lock().is_train_read = false;
         let rule = self.components.early_stopping.as_mut();
         let has_converged =
             rule.is_some_and(|rule| rule.should_stop(epoch, &self.components.event_store));
-        if self.metrics.lock().is_train_read
-            && (self.trial.workers() > 1 || self.trial.resume().is_some())
+        if self.options.metrics.lock().is_train_read
+            && (self.stage.trial.workers() > 1 || self.stage.trial.resume().is_some())
         {
             let text = "early_stopping reads a metric of Split::Train, which covers only the rows that the first worker has trained since its start. So the trial may end at another epoch than by hand: use Split::Valid";
-            self.trial.warn("train-metric", text)?;
+            self.stage.trial.warn("train-metric", text)?;
         }
-        if has_converged && !self.trial.is_by_hand() {
+        if has_converged && !self.stage.trial.is_by_hand() {
             println!("the program's early_stopping ends the training after epoch {epoch}");
         }
         Ok(has_converged)
     }
 
-    fn position(&self) -> Position {
-        let TrainingState {
-            epochs,
-            rows_done,
-            step,
-            ..
-        } = self.state;
-        let rows = self.state.rows.map_or(1, |(rows, _)| rows);
-        // The fleet keeps only the first checkpoint of a step, and the checkpoint with the epoch's value must count. So the last step and
-        // the last row of an epoch count only after the validation.
-        let awaits_validation = rows_done >= rows;
-        Position {
-            epoch: epochs as f64 + rows_done.min(rows - 1) as f64 / rows as f64,
-            step: step - u64::from(awaits_validation),
-        }
-    }
-
     fn save(&mut self) -> Result<()> {
-        let at = self.position();
-        if self.saved_step.replace(at.step) == Some(at.step) {
-            return Ok(());
-        }
         self.wait_for_metrics()?;
-        self.trial.save(at, |folder| {
-            let history = self.metrics.lock().history.clone();
-            checkpoint::write(
-                folder,
-                self.learner,
-                self.state.clone(),
-                history,
-                &self.components.event_store,
-            )
+        self.stage.save(|folder| {
+            checkpoint::write(folder, self.learner, &self.components.event_store)?;
+            if let Some(kept) = &self.options.kept {
+                kept.save(folder)?;
+            }
+            Ok(StateFile {
+                metrics: self.options.metrics.lock().history.clone(),
+                param_ids: param_ids(&self.learner.model()),
+                ..StateFile::default()
+            })
         })
     }
 
@@ -312,7 +271,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
             return Ok(());
         }
         self.wait_for_metrics()?;
-        let latest = self.metrics.lock().latest.clone().into_iter();
+        let latest = self.options.metrics.lock().latest.clone().into_iter();
         self.report(
             latest
                 .map(|(name, value)| (format!("batch.{name}"), value))
@@ -322,10 +281,10 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
 
     fn report(&mut self, values: BTreeMap<String, f64>) -> Result<()> {
         self.reported_at = Instant::now();
-        if self.trial.is_by_hand() || self.trial.rank() > 0 {
+        if self.stage.trial.is_by_hand() || self.stage.trial.rank() > 0 {
             return Ok(());
         }
-        let at = self.position();
+        let at = self.stage.position_of(&self.stage.state);
         let shown: String = values
             .iter()
             .map(|(name, value)| format!("  {name} {}", *value as f32))
@@ -335,7 +294,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
             (at.epoch * 100.0).floor() / 100.0,
             at.step
         );
-        self.trial.log(at, values)
+        self.stage.trial.log(at, values)
     }
 
     /// Events pass two threads: one computes the metrics, and one has the loggers.
@@ -344,14 +303,14 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
             .event_processor
             .flush()
             .map_err(Error::new)?;
-        if !self.trial.is_by_hand() {
+        if !self.stage.trial.is_by_hand() {
             metrics::probe(&self.components.event_store);
         }
         Ok(())
     }
 
     fn send(&mut self, event: LearnerEvent<<M as TrainStep>::Output>) -> Result<()> {
-        match self.trial.rank() {
+        match self.stage.trial.rank() {
             0 => self
                 .components
                 .event_processor

@@ -5,10 +5,13 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 
-use bonfire_trial::{Batch, Error, Shard};
+use bonfire_trial::{Batch, Error};
 use burn::data::dataloader::{DataLoaderIterator, Progress};
 use burn::data::dataset::DatasetError;
 use burn::tensor::{Device, Distribution, Tensor};
+use serde::{Deserialize, Serialize};
+
+use super::request::EpochResponse;
 
 /// Shards that each thread loads ahead.
 const PREFETCH_SHARDS: usize = 2;
@@ -16,9 +19,23 @@ const PREFETCH_SHARDS: usize = 2;
 /// The model's input for one shard, or the dataset's error.
 type LoadResult<O> = Result<O, DatasetError>;
 /// Reads rows from the dataset, and batches them on a device.
-type LoadFn<O> = Arc<dyn Fn(Vec<usize>, &Device) -> LoadResult<O> + Send + Sync>;
+type LoadFn<O> = Arc<dyn Fn(ShardRows, &Device) -> LoadResult<O> + Send + Sync>;
 /// The rows that a thread must load, and the channel for the result.
-type LoadRequest<O> = (Vec<usize>, Sender<LoadResult<O>>);
+type LoadRequest<O> = (ShardRows, Sender<LoadResult<O>>);
+
+/// The rows of a shard, and the seed of its pass over the model.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ShardRows {
+    pub rows: Vec<usize>,
+    pub seed: u64,
+}
+
+impl ShardRows {
+    /// The pass over the model uses the shard's seed unchanged, and must get different numbers.
+    pub(super) fn loading_seed(&self) -> u64 {
+        !self.seed
+    }
+}
 
 /// Loads shards, directly or on threads. Lasts from one epoch to the next.
 pub(super) struct ShardLoader<O> {
@@ -56,11 +73,10 @@ impl<O: Send + 'static> ShardLoader<O> {
     }
 
     /// Loads with a seed that only depends on the shard. The first call finds out whether seeding is necessary.
-    fn load_seeded(&self, shard: Shard) -> LoadResult<O> {
-        // The pass over the model uses the shard's seed unchanged, and must get different numbers.
-        let seed = !shard.seed;
+    fn load_seeded(&self, shard: ShardRows) -> LoadResult<O> {
+        let seed = shard.loading_seed();
         self.device.seed(seed);
-        let loaded = (self.load)(shard.rows, &self.device);
+        let loaded = (self.load)(shard, &self.device);
         self.uses_generator.get_or_init(|| {
             let after_loading = draw_random_bits(&self.device);
             self.device.seed(seed);
@@ -89,35 +105,54 @@ pub(super) struct EpochIterator<'a, O> {
     may_seed: bool,
     error: Option<Error>,
     /// Here and below, each shard comes with the end of its batch.
-    waiting: Box<dyn Iterator<Item = (Shard, usize)>>,
+    waiting: Box<dyn Iterator<Item = (ShardRows, usize)>>,
     loading: VecDeque<(Receiver<LoadResult<O>>, usize)>,
     jobs: usize,
     progress: Progress,
 }
 
 impl<'a, O: Send + 'static> EpochIterator<'a, O> {
-    pub fn new(
+    pub fn of_epoch(
         source: &'a ShardLoader<O>,
-        batches: Result<Arc<[Batch]>, Error>,
-        rows: usize,
+        plan: Result<EpochResponse, Error>,
         may_seed: bool,
     ) -> Self {
-        let error = batches.clone().err();
-        let batches = batches.unwrap_or_default();
-        let waiting = (0..batches.len()).flat_map(move |step| {
-            let Batch {
-                shards, positions, ..
-            } = batches[step].clone();
-            shards.into_iter().map(move |shard| (shard, positions.end))
-        });
+        let mut inputs = EpochIterator::empty(source, may_seed);
+        match plan {
+            Ok(EpochResponse { batches, rows, .. }) => {
+                inputs.progress.items_total = rows;
+                inputs.waiting = Box::new((0..batches.len()).flat_map(move |step| {
+                    let Batch {
+                        shards, positions, ..
+                    } = batches[step].clone();
+                    let shards = shards.into_iter().map(|shard| ShardRows {
+                        rows: shard.rows,
+                        seed: shard.seed,
+                    });
+                    shards.map(move |shard| (shard, positions.end))
+                }));
+            }
+            Err(error) => inputs.error = Some(error),
+        }
+        inputs
+    }
+
+    pub fn of_shard(source: &'a ShardLoader<O>, shard: ShardRows) -> Self {
+        EpochIterator {
+            waiting: Box::new(std::iter::once((shard, 0))),
+            ..EpochIterator::empty(source, true)
+        }
+    }
+
+    fn empty(source: &'a ShardLoader<O>, may_seed: bool) -> Self {
         EpochIterator {
             source,
             may_seed,
-            error,
-            waiting: Box::new(waiting),
+            error: None,
+            waiting: Box::new(std::iter::empty()),
             loading: VecDeque::new(),
             jobs: 0,
-            progress: Progress::new(0, rows, Some("items".to_owned())),
+            progress: Progress::new(0, 0, Some("items".to_owned())),
         }
     }
 
@@ -133,7 +168,7 @@ impl<'a, O: Send + 'static> EpochIterator<'a, O> {
         {
             let (sender, result) = mpsc::channel();
             // If the thread has panicked, the result never comes, which is reported below.
-            let _ = queues[self.jobs % queues.len()].send((shard.rows, sender));
+            let _ = queues[self.jobs % queues.len()].send((shard, sender));
             self.loading.push_back((result, batch_end));
             self.jobs += 1;
         }
@@ -162,7 +197,7 @@ impl<O: Send + 'static> Iterator for EpochIterator<'_, O> {
         } else if source.threads == 0 {
             self.waiting
                 .next()
-                .map(|(shard, batch_end)| ((source.load)(shard.rows, &source.device), batch_end))?
+                .map(|(shard, batch_end)| ((source.load)(shard, &source.device), batch_end))?
         } else {
             self.next_from_threads()?
         };

@@ -12,6 +12,7 @@ use std::path::Path;
 
 use bonfire_domain::search::Assignment;
 use bonfire_domain::spec::{Piece, Program, SEED, Spec, pieces, prefix_of_all};
+use bonfire_launch::parameter_file::ParameterFile;
 
 /// Size of an event of inotify without a name. An event begins with the watch descriptor.
 const EVENT_BYTES: usize = 16;
@@ -29,13 +30,7 @@ pub struct UnreadParameters {
 
 impl UnreadParameters {
     /// Must be called before the program starts. `None` if the program needs nothing from `path`, or the file cannot be watched.
-    pub fn watch(
-        program: &Program,
-        sweep: &Spec,
-        parameters: &Assignment,
-        path: &Path,
-    ) -> Option<UnreadParameters> {
-        let names = outside_arguments(program, sweep, parameters);
+    pub fn watch(names: Vec<String>, path: &Path) -> Option<UnreadParameters> {
         if names.is_empty() {
             return None;
         }
@@ -75,9 +70,19 @@ impl UnreadParameters {
     }
 }
 
-/// The parameters of a trial that the program can only get from the file.
-fn outside_arguments(program: &Program, sweep: &Spec, parameters: &Assignment) -> Vec<String> {
+/// The parameters of a trial that the program can only get from the file `BONFIRE_PARAMS`. `work`: the working directory.
+pub fn only_in_plan(
+    program: &Program,
+    sweep: &Spec,
+    parameters: &Assignment,
+    work: &Path,
+) -> Vec<String> {
     let mut names: Vec<&str> = parameters.keys().map(String::as_str).collect();
+    if let Some(name) = &program.parameter_file
+        && let Ok(file) = ParameterFile::read(&work.join(name))
+    {
+        names.retain(|name| !file.has(name));
+    }
     for argument in &program.command {
         // A function of `bonfire.tune` is called with all parameters.
         if prefix_of_all(argument).is_some() || argument.ends_with("_preload.py") {
