@@ -5,6 +5,7 @@ build:
   command: cargo build --release --target-dir target
   product: target/release/learner
 command: [target/release/learner]
+serve: { command: [target/release/learner, serve] }
 train: { epochs: 9, virtual_shards: 2 }
 search:
   objective: { metric: valid.loss, goal: minimize }

@@ -1,7 +1,7 @@
 //! What projects do around their training, for tests. Each argument switches something on. With `loop`, the loop is hand-written.
 
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bonfire_burn::{DataLoaderBuilder, LaunchTrial, OwnLoop, SupervisedTraining, state};
@@ -61,6 +61,13 @@ impl Batcher<Image, ImageBatch> for SwitchedBatcher {
     fn batch(&self, mut images: Vec<Image>, device: &Device) -> ImageBatch {
         if is_on("augment-batches") {
             images[0].pixels[70] = (RandomState::new().hash_one(0) % 1_000_000) as f32 / 1e5;
+        }
+        // Like a vocabulary from a `HashSet`, this is steady within a process.
+        if is_on("vocabulary") {
+            static ORDER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+            images[0]
+                .pixels
+                .sort_by_key(|pixel| ORDER.hash_one(pixel.to_bits()));
         }
         if is_on("show-device") && device.is_autodiff() {
             println!("{:?}", device.gradient_checkpointing_strategy());
@@ -181,6 +188,7 @@ impl Training {
             return Ok(result.model);
         }
         let losses = &LearnerSummary::new(folder, &["Loss"])?.metrics.valid[0].entries;
+        println!("epochs in the summary: {}", losses.len());
         let best = losses
             .iter()
             .min_by(|a, b| a.value.total_cmp(&b.value))
@@ -202,6 +210,7 @@ impl Training {
         let accumulation = 1 + usize::from(is_on("accumulate"));
         let mut run = OwnLoop::new(&train, 0..epochs)
             .validation(&valid)
+            .keep_file("first.bpk")
             .grads_accumulation(accumulation);
         if !is_last {
             run = run.stage();
@@ -246,13 +255,29 @@ impl Training {
             for batch in valid.iter() {
                 loss += model.valid().classify(batch?).loss.into_scalar::<f32>();
             }
-            run.log([("valid.loss", loss), ("train.sum", sum)])?;
+            run.log([
+                ("valid.loss", loss),
+                (
+                    if is_on("train-sum") {
+                        "train.sum"
+                    } else {
+                        "sum"
+                    },
+                    sum,
+                ),
+            ])?;
+            if is_on("keep-first") && epoch == 0 {
+                model.valid().save_file("first.bpk")?;
+            }
             if is_on("end-early") && epoch == 1 {
                 run.end_early();
             }
         }
         if is_last {
             println!("checksum of the rival: {}", rival.checksum());
+        }
+        if is_on("keep-first") {
+            model = model.try_load_file("first.bpk")?;
         }
         Ok(model.valid())
     }

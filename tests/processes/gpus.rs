@@ -1,4 +1,4 @@
-//! Which GPUs a worker offers, and which of them programs get. `tests/soak/gpu` has the tests of built-in models on GPUs.
+//! Which GPUs a worker offers, and which of them programs get. `tests/soak/gpu/README.md` lists the tests of built-in models on GPUs.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! Tells rings, squares, crosses and bars apart in noisy images. This library is plain burn; only the programs in `bin` know bonfire.
+//! Tells rings, squares, crosses and bars apart in noisy images. This library is plain burn; only the programs in `bin` use bonfire's crates.
 
 pub mod data;
 pub mod model;
+pub mod serve;
 
 use burn::optim::AdamWConfig;
 use burn::prelude::*;

@@ -46,12 +46,11 @@ impl Fingerprint {
         fingerprint
     }
 
-    pub fn of_floats(values: &[f32]) -> Fingerprint {
-        let mut fingerprint = Fingerprint::default();
+    pub fn add_tensor(&mut self, values: &[f32]) {
+        self.words = mix(self.words, values.len() as u64);
         for (place, value) in (0..).zip(values).filter(|(_, value)| value.is_finite()) {
-            fingerprint.add_float(mix(0, place), f64::from(*value));
+            self.add_float(mix(self.words, place), f64::from(*value));
         }
-        fingerprint
     }
 
     pub fn has_same_words(&self, other: &Fingerprint) -> bool {

@@ -107,11 +107,7 @@ pub fn gradients<M: Module>(
 /// Appends a flag (0 for no gradient) and the gradient for each trained tensor. The flag is needed because an optimiser skips a tensor
 /// without a gradient, but not a tensor whose gradient is zero.
 pub(crate) fn pack(model: &impl Module, gradients: GradientsParams, values: &mut Vec<f32>) {
-    model.visit(&mut GradientPacker {
-        gradients,
-        values,
-        flag: 1.0,
-    });
+    model.visit(&mut GradientPacker { gradients, values });
 }
 
 pub(crate) fn unpack(model: &impl Module, values: &[f32]) -> GradientsParams {
@@ -121,17 +117,6 @@ pub(crate) fn unpack(model: &impl Module, values: &[f32]) -> GradientsParams {
     };
     model.visit(&mut unpacker);
     unpacker.gradients
-}
-
-/// Has zeros in place of the flags, which would outweigh small gradients in a comparison.
-pub(crate) fn flat_gradient(model: &impl Module, gradients: GradientsParams) -> Vec<f32> {
-    let mut values = Vec::new();
-    model.visit(&mut GradientPacker {
-        gradients,
-        values: &mut values,
-        flag: 0.0,
-    });
-    values
 }
 
 /// Adds up how many values a model's gradients take in the flat vector that the workers average.
@@ -147,7 +132,6 @@ impl ModuleVisitor for PackedLengthCounter {
 struct GradientPacker<'a> {
     gradients: GradientsParams,
     values: &'a mut Vec<f32>,
-    flag: f32,
 }
 
 impl ModuleVisitor for GradientPacker<'_> {
@@ -156,7 +140,7 @@ impl ModuleVisitor for GradientPacker<'_> {
         if param.is_require_grad()
             && let Some(gradient) = self.gradients.remove::<D>(param.id)
         {
-            self.values.push(self.flag);
+            self.values.push(1.0);
             self.values.append(&mut read(gradient));
         }
         self.values.resize(end, 0.0);
@@ -191,7 +175,7 @@ fn packed_length<const D: usize>(param: &Param<Tensor<D>>) -> usize {
 }
 
 /// Like burn's own operations, this panics if the device has failed.
-fn read<const D: usize>(tensor: Tensor<D>) -> Vec<f32> {
+pub(crate) fn read<const D: usize>(tensor: Tensor<D>) -> Vec<f32> {
     tensor
         .try_into_vec_as()
         .unwrap_or_else(|error| panic!("cannot read a tensor from its device: {error}"))

@@ -1,5 +1,6 @@
 //! Puts our training loop into burn's `SupervisedTraining`, as a custom strategy.
 
+mod batches;
 mod checkpoint;
 mod kept;
 mod metrics;
@@ -107,13 +108,15 @@ fn launch<M: LearnerModel>(
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .take();
-    let (stage, end) = outcome.ok_or_else(|| Error::new("burn has not started the training"))??;
+    let (mut stage, end) =
+        outcome.ok_or_else(|| Error::new("burn has not started the training"))??;
     if let Some(error) = &result.error {
         return Err(Error::new(error));
     }
     // What follows must draw the same numbers, whether or not a restart has skipped this stage. This is the seed of the last batch of
-    // the validation. By hand, a program with burn's own type keeps the numbers that it has always had.
+    // the first worker's validation. By hand, a program with burn's own type keeps the numbers of version 0.4.0.
     let seed = stage.state.seed.wrapping_add(stage.state.validated_batches);
+    let seed = stage.broadcast_number(seed)?;
     stage.finish(end)?;
     if !is_by_hand || strategy.options.folder.is_some() {
         strategy.device.seed(seed);

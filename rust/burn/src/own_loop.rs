@@ -4,6 +4,7 @@ mod parts;
 mod running;
 mod step;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bonfire_trial::{Error, Position, Result, Trial};
@@ -46,6 +47,7 @@ pub struct OwnLoop<'a, O> {
     first_epoch: usize,
     epochs: usize,
     accumulation: usize,
+    files: Vec<PathBuf>,
     is_last_stage: bool,
     phase: LoopPhase<'a, O>,
 }
@@ -68,6 +70,7 @@ impl<'a, O> OwnLoop<'a, O> {
             epochs: epochs.size_hint().0,
             first_epoch: epochs.next().unwrap_or(0),
             accumulation: 1,
+            files: Vec::new(),
             is_last_stage: true,
             phase: LoopPhase::New,
         }
@@ -82,6 +85,12 @@ impl<'a, O> OwnLoop<'a, O> {
     /// For a loop that adds up the gradients of so many batches, counted from the beginning of each epoch. No checkpoint comes between them.
     pub fn grads_accumulation(mut self, batches: usize) -> Self {
         self.accumulation = batches.max(1);
+        self
+    }
+
+    /// Also saves and restores a file that the loop writes and the program reads later, such as the best model so far.
+    pub fn keep_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.files.push(path.into());
         self
     }
 
@@ -101,7 +110,8 @@ impl<'a, O> OwnLoop<'a, O> {
             LoopPhase::New => {
                 let mut stage = Stage::begin(self.epochs, self.is_last_stage)?;
                 stage.valid = self.valid.take();
-                let mut running = RunningLoop::start(stage, self.train, &mut state)?;
+                let mut running =
+                    RunningLoop::start(stage, self.train, self.files.clone(), &mut state)?;
                 let saved = &running.stage.state;
                 let end = running
                     .stage
@@ -177,6 +187,14 @@ impl<'a, O> OwnLoop<'a, O> {
                 if state.lacks_train_metrics && state.awaits_validation() {
                     metrics.retain(|(name, _)| !name.starts_with("train."));
                 }
+                let trial = running.stage.trial;
+                if trial.workers() > 1
+                    && running.has_sums
+                    && metrics.iter().any(|(name, _)| name.starts_with("train."))
+                {
+                    let text = "a sum in the loop has only the rows of the first worker, so train.* is too small if the sum is divided by the length of the dataset: count the rows in the loop too";
+                    trial.warn("train-metric", text)?;
+                }
                 running.position_of_values()
             }
         };
@@ -198,6 +216,10 @@ impl<'a, O> OwnLoop<'a, O> {
     }
 
     fn finish(&mut self, end: TrainingEnd) -> Result<()> {
+        let stage = &mut self.running()?.stage;
+        if stage.is_last_of_process(end) {
+            stage.compare_workers()?;
+        }
         let ended = LoopPhase::Ended(self.running()?.position_of_values());
         match std::mem::replace(&mut self.phase, ended) {
             LoopPhase::Running(running) => running.stage.finish(end),

@@ -1,6 +1,8 @@
-//! Loads burn's records into the modules and optimisers of a new process.
+//! Copies burn's records, and loads them into the modules and optimisers of a new process.
 
 use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 
 use burn::module::{Module, list_param_ids};
@@ -9,6 +11,15 @@ use burn_pack::{Reader, Writer};
 
 /// Any error from reading or writing a checkpoint.
 pub type BoxedError = Box<dyn std::error::Error>;
+
+/// Unlike `fs::copy`, this makes a writable file from the read-only file of a checkpoint.
+pub fn copy_if_present(from: &Path, to: &Path) -> io::Result<()> {
+    if from.exists() {
+        fs::create_dir_all(to.parent().unwrap_or(to))?;
+        io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
+    }
+    Ok(())
+}
 
 /// In the order of a visit.
 pub fn param_ids(module: &impl Module) -> Vec<u64> {

@@ -16,7 +16,7 @@ use bonfire_trial::{Error, Group, Position, Result, Trial};
 use self::finished::{FinishedStages, OpenCheckpoint, StageStart};
 pub use self::rows::{ROWS_DIFFER, tolerance_on};
 pub use self::start::RemainingEpoch;
-pub use self::state::{MetricHistory, StateFile, TrainingState};
+pub use self::state::{FirstPass, MetricHistory, StateFile, TrainingState};
 use crate::loader::LoaderHandle;
 use crate::records::BoxedError;
 
@@ -92,9 +92,12 @@ impl Stage {
         };
         let total = self.finished.epochs.saturating_add(self.epochs);
         if self.is_last && total != planned {
-            let text = format!(
-                "the spec plans {planned} epochs, which replace the program's {total}. A schedule of the learning rate keeps its own length: make both numbers equal. If the program has several stages, {MARK_STAGES}"
+            let mut text = format!(
+                "the spec plans {planned} epochs, which replace the program's {total}. A schedule of the learning rate keeps its own length: make both numbers equal"
             );
+            if self.earlier_stages() == 0 {
+                text += &format!(". If another training follows, {MARK_STAGES}");
+            }
             self.trial.warn("epochs", &text)?;
             self.epochs = planned.saturating_sub(self.finished.epochs);
         } else if !self.is_last && total >= planned && !self.trial.is_by_hand() {
@@ -103,6 +106,15 @@ impl Stage {
             )));
         }
         Ok(())
+    }
+
+    pub fn earlier_stages(&self) -> usize {
+        self.finished.checkpoints.len()
+    }
+
+    /// Whether this process trains no further step on several workers.
+    pub fn is_last_of_process(&self, end: TrainingEnd) -> bool {
+        self.is_last || matches!(end, TrainingEnd::Stopped)
     }
 
     pub fn is_skipped(&self) -> bool {
@@ -174,9 +186,6 @@ impl Stage {
     /// Ends the process if the trial is stopped, and after the last stage on all workers but the first.
     pub fn finish(mut self, end: TrainingEnd) -> Result<()> {
         let is_stopped = matches!(end, TrainingEnd::Stopped);
-        if is_stopped || self.is_last {
-            self.compare_workers()?;
-        }
         let trial = self.trial;
         let ends_trial = self.is_last && (trial.workers() > 1 || trial.epochs().is_some());
         let group = Some(self.group).filter(|_| !is_stopped && !ends_trial);

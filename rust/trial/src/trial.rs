@@ -152,6 +152,12 @@ impl Trial {
         self.metrics_file.is_none()
     }
 
+    /// Only for `bonfire-burn`: the name of the trial.
+    #[doc(hidden)]
+    pub fn label(&self) -> Option<&str> {
+        self.label.as_deref()
+    }
+
     /// The number of this worker, from 0. Only the metrics and checkpoints of worker 0 count.
     ///
     /// ```no_run

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 from contextlib import closing
@@ -50,6 +51,8 @@ def restarted(fleet, switches, parameters, workers=1):
         ("sampler", DIFFER),
         ("augment", DIFFER),
         ("augment-batches", DIFFER),
+        ("vocabulary", DIFFER),
+        ("loop keep-first", set()),
         ("loop buckets unseeded", DIFFER),
         ("loop augment", DIFFER),
         ("new-split", LEAK),
@@ -70,14 +73,23 @@ def test_the_check_does_not_advance_a_seeded_sampler(fleet, tmp_path):
     assert printed(fleet.complete(trial)) == printed(by_hand(tmp_path, program("sampler"), SMALL))
 
 
-@pytest.mark.parametrize(("switches", "topics"), [("new-split", LEAK), ("loop new-split", LEAK), ("augment", DIFFER)])
+@pytest.mark.parametrize(
+    ("switches", "topics"),
+    [
+        ("new-split", LEAK),
+        ("loop new-split", LEAK),
+        ("augment", DIFFER),
+        ("vocabulary", DIFFER),
+        ("loop train-sum", {"train-metric"}),
+    ],
+)
 def test_workers_compare_their_rows(fleet, switches, topics):
     trial = fleet.submit(program(switches), SMALL | {"epochs": 1}, resources={"workers": 2})
-    assert fleet.topics(trial) == topics and not fleet.ended(trial)["exact"]
+    assert fleet.topics(trial) == topics and fleet.ended(trial)["exact"] == ("rows-differ" not in topics)
 
 
 def test_the_best_model_from_before_a_restart_is_found(fleet, tmp_path):
-    parameters = SMALL | {"epochs": 5, "lr": 0.3}
+    parameters = SMALL | {"epochs": 5, "lr": 1.0}
     expected = by_hand(tmp_path, program("best"), parameters)
     assert printed(expected, "best epoch") < 4, "burn keeps the last two epochs in any case"
     trial, log = restarted(fleet, "best", parameters)
@@ -123,8 +135,21 @@ def test_a_pause_within_an_epoch_changes_neither_model_of_a_loop(fleet, tmp_path
     assert fleet.starts(trial) == [0, step]
     epochs = [line.split() for line in expected.splitlines() if line.startswith("epoch")]
     assert len(epochs) == (2 if "end-early" in switches else 3)
-    for key in ["valid.loss", "train.sum"] if workers == 1 else ["valid.loss"]:
+    for key in ["valid.loss", "sum"] if workers == 1 else ["valid.loss"]:
         assert fleet.values(trial, key) == pytest.approx([float(words[words.index(key) + 1]) for words in epochs])
+
+
+def test_a_summary_has_only_the_epochs_of_its_stage(fleet, tmp_path):
+    command = program("stages best")
+    for output in [by_hand(tmp_path, command, SMALL), fleet.complete(fleet.submit(command, SMALL))]:
+        assert re.findall(r"epochs in the summary: (\d+)", output) == ["2", "1"]
+
+
+def test_a_fork_with_another_dropout_has_the_same_rows(fleet):
+    trial = fleet.submit(program(""), SMALL | {"epochs": 1, "model.dropout": 0.1})
+    fleet.complete(trial)
+    fork = fleet.json("trial", "fork", trial, "--set=model.dropout=0.5", "--set=epochs=2")["trial"]
+    assert "continues after step 5" in fleet.complete(fork)
 
 
 def test_two_models_that_learn_on_two_workers_resume_exactly(fleet):

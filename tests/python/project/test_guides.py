@@ -283,14 +283,14 @@ def test_a_sweep_is_submitted_with_curl_and_from_standard_input(reader):
         ("multi-gpu.md", "python", "examples/large-dataset/train.py"),
         ("multi-gpu.md", "yaml", "examples/large-dataset/train.yaml"),
         ("burn.md", "rust", "examples/burn/src/bin/learner.rs"),
+        ("burn.md", "rust", "examples/burn/src/bin/own-loop.rs"),
         ("burn.md", "yaml", "examples/burn/tune.yaml"),
         ("slurm.md", "toml", "configs/slurm/pool.toml"),
     ],
 )
 def test_an_excerpt_has_lines_of_its_file_in_their_order(page, language, file):
-    [excerpt] = [
-        block["text"] for block in BLOCK.finditer((GUIDES / page).read_text()) if block["language"] == language
-    ]
+    blocks = [block["text"] for block in BLOCK.finditer((GUIDES / page).read_text()) if block["language"] == language]
+    [excerpt] = [text for text in blocks if ("OwnLoop" in text) == ("own-loop" in file)]
     lines = iter((ROOT / file).read_text().splitlines())
     assert [line for line in excerpt.splitlines() if line.strip(" .") and line not in lines] == []
 

@@ -12,8 +12,8 @@ from support.waiting import wait_until
 
 # Each shard has 8 rows, as the validation has. Every further size would be tuned anew.
 PARAMETERS = {"images": 40, "batch_size": 16, "epochs": 3, "model.channels": 4, "model.dropout": 0, "lr": 0.003}
-# Products in TF32 round their factors by up to 2**-11. Each of six steps may add that much.
-TOLERANCE = 6 * 2**-11
+# Products in TF32 round their factors by up to this much.
+TOLERANCE = 2**-11
 # A GPU draws other first weights than the CPU. So all trials begin with the checkpoint of one epoch on the CPU.
 FROM_FIRST_EPOCH = ["sh", "-c", '[ -n "$BONFIRE_RESUME" ] || export BONFIRE_RESUME="$0"; exec "$@"']
 
@@ -71,7 +71,7 @@ def train(request, project, machine):
     launcher = [*FROM_FIRST_EPOCH, machine.folder / name]
     write_spec(machine, project / "cpu" / name, launcher)
     expected, _ = run(machine)
-    assert len(expected) == 2 and abs(expected[-1] / first - 1) > 5 * TOLERANCE
+    assert len(expected) == 2 and abs(expected[-1] / first - 1) > 20 * TOLERANCE
 
     def on_gpus(workers=1, is_killed=False):
         write_spec(machine, project / "cuda" / name, ["sh", "freeze.sh"] * is_killed + launcher, gpu=1, workers=workers)

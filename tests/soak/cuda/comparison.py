@@ -2,11 +2,12 @@
 
 import json
 from dataclasses import dataclass
+from pathlib import Path
 
 import numpy as np
 
 from support.cuda_machine import DATA, FAMILIES, Machine, write_spec
-from support.tiny_networks import read_weights
+from support.tiny_networks import read_weights, write_pictures, write_resnet
 
 # With SGD, the change of a weight is a sum of its gradients. Adam would magnify the gradients that are only rounding.
 SGD = ["optimizer.kind=sgd", "optimizer.lr=0.02", "optimizer.weight_decay=0", "train.log_every=1"]
@@ -17,7 +18,7 @@ MODELS = {
     "regression": ["model.hidden=[100,7]", "model.activation=tanh", "data.batch=33"],
     "cnn": ["model.channels=[7,10]", "model.hidden=33", "model.norm=batch", "model.activation=tanh", "data.batch=131"],
     "transformer": ["model.layers=1", "model.width=33", "model.heads=3", "data.batch=33"],
-    "resnet": ["data.batch=35", "optimizer.body_lr=0.02"],
+    "resnet": ["data.batch=7", "data.split={train: 0.6, valid: 0.2, test: 0.2}", "optimizer.body_lr=0.02"],
     "bert": ["data.batch=35", "optimizer.body_lr=0.02"],
     "custom": ["model.name=residual", "model.options={blocks: 1, width: 33}", "data.batch=101"],
 }
@@ -60,13 +61,17 @@ class TrialRunner:
         self.machine = Machine(folder, gpus)
         self.machine.share_kernels()
         self.kind = kind
+        if kind == "resnet":
+            # The emulator needs a second for each image.
+            write_resnet(folder / "resnet")
+            write_pictures(folder / "pictures", 30)
         self.spec = write_spec(folder, "mlp" if kind == "regression" else kind)
         # The first step compiles for long.
         self.settings = ["limits.no_progress=1h", *MODELS[kind]]
         if kind == "regression":
             self.settings += ["task=regression", f"data.dataset={DATA}/diabetes.parquet", "data.label=target"]
         if kind == "custom":
-            self.machine.binary = self.machine.binary.with_name("custom-model")
+            self.machine.binary = str(Path(self.machine.binary).with_name("custom-model"))
         self.settings += settings
 
     def remove_dropout(self):

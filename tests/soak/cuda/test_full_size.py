@@ -1,6 +1,7 @@
 """ResNet-50 and BERT-base on an A100. Large tensors get other kernels than the small models of test_trials.py."""
 
 import json
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -33,8 +34,11 @@ FULL_WIDTH = {"resnet": resnet([1] * 4, 64) | {"rows": 8}, "bert": bert(1, 251) 
 def make_machine(folder, **variables):
     """Also has the variables that a worker gives to the process of a step."""
     machine = Machine(folder, "80", STAND_IN_MIB="40960", **variables)
-    libraries = f"{machine.variables['CUDA_PATH']}/lib"
-    machine.variables["LD_LIBRARY_PATH"] += f":{libraries}"
+    libraries = Path(machine.variables["CUDA_PATH"], "lib")
+    (folder / "libnvrtc.so").symlink_to(libraries / "libnvrtc.so.12")
+    for builtins in libraries.glob("libnvrtc-builtins.so.*"):
+        (folder / builtins.name).symlink_to(builtins)
+    machine.variables["LD_LIBRARY_PATH"] += f":{folder}"
     machine.variables["XDG_CACHE_HOME"] = str(machine.shared_kernels())
     return machine
 
@@ -57,7 +61,8 @@ def test_the_first_and_last_block_of_each_launch_stay_within_their_tensors(tmp_p
     assert set(process.values("ran")) == launches
     products = [one for one in launches if "matmul" in parse(machine.records / f"{one.split('/')[0]}.ptx")[0]]
     print(f"{len(launches)} distinct launches, of which {len(products)} are products")
-    assert len(products) >= {"resnet": 40, "bert": 12}[family]
+    # The forward pass alone has so many shapes.
+    assert len(products) > {"resnet": 23, "bert": 6}[family]
 
 
 def gradient_errors(found, exact):

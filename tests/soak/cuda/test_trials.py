@@ -92,7 +92,8 @@ def test_dropout_has_its_rate_and_scale_and_new_masks_for_rows_shards_and_steps(
     """Two steps have two shards of two rows each. A unit's output weights only stay the same if all eight drop it."""
     units = 8_191
     rate = 0.8
-    features = np.random.default_rng(1).normal(size=(16, 5))
+    # The classes lie apart, so that the gradients of the rows do not cancel each other.
+    features = np.random.default_rng(1).normal(size=(16, 5)) + 4 * (np.arange(16) % 2)[:, None]
     lines = [f"{','.join(map(str, row))},class{number % 2}" for number, row in enumerate(features)]
     (tmp_path / "rows.csv").write_text("\n".join(["a,b,c,d,e,label", *lines]))
     data = ["data.dataset=./rows.csv", "data.split={train: 0.5, valid: 0.25, test: 0.25}", "data.batch=4"]

@@ -9,6 +9,9 @@ use shapes::Settings;
 use shapes::data::{ImageBatcher, Shapes};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    if std::env::args().any(|word| word == "serve") {
+        return shapes::serve::serve();
+    }
     let settings = bonfire_burn::configure(Settings::new())?; // 2: takes the parameters
     let device = shapes::device().autodiff();
     device.seed(42);

@@ -1,9 +1,9 @@
 //! Carries the models that burn's checkpointers keep, such as the best one, across restarts.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::{fs, io};
 
 use burn::train::checkpoint::{
     CheckpointingAction, CheckpointingStrategy, ComposedCheckpointingStrategy,
@@ -11,6 +11,8 @@ use burn::train::checkpoint::{
 };
 use burn::train::metric::LossMetric;
 use burn::train::metric::store::{Aggregate, Direction, EventStoreClient, Split};
+
+use crate::records::copy_if_present;
 
 /// In burn's folder, and in our checkpoints.
 const SUBFOLDER: &str = "checkpoint";
@@ -79,13 +81,7 @@ impl KeptModels {
         for epoch in &self.choice().epochs {
             let name = format!("{SUBFOLDER}/model-{epoch}.bpk");
             // A checkpoint of a program with burn's own type has no such files.
-            if from.join(&name).exists() {
-                fs::create_dir_all(to.join(SUBFOLDER))?;
-                io::copy(
-                    &mut fs::File::open(from.join(&name))?,
-                    &mut fs::File::create(to.join(&name))?,
-                )?;
-            }
+            copy_if_present(&from.join(&name), &to.join(&name))?;
         }
         Ok(())
     }

@@ -64,6 +64,22 @@ impl TrialMetricLogger {
     }
 }
 
+/// Moves burn's files of metrics. Other files stay, since `train` may also be the folder of a dataset.
+pub fn move_files(from: &Path, to: &Path) -> io::Result<()> {
+    for split in [Split::Train, Split::Valid] {
+        let epochs = (1..).map(|epoch: usize| format!("{split}/epoch-{epoch}"));
+        for epoch in epochs.take_while(|epoch| from.join(epoch).is_dir()) {
+            // An earlier run by hand has made this folder.
+            if to.join(&epoch).exists() {
+                fs::remove_dir_all(to.join(&epoch))?;
+            }
+            fs::create_dir_all(to.join(split.to_string()))?;
+            fs::rename(from.join(&epoch), to.join(&epoch))?;
+        }
+    }
+    Ok(())
+}
+
 /// Waits until the loggers have all that was sent to the store. Returns whether our logger answers queries: only the first logger does.
 pub fn probe(store: &EventStoreClient) -> bool {
     store

@@ -5,13 +5,7 @@ use burn::train::{LearnerModel, TrainLoader};
 
 use super::training::TrainingLoop;
 use super::{checkpoint, metrics};
-use crate::fingerprint::Fingerprint;
-use crate::gradients::{RunningStatistics, flat_gradient};
-use crate::loader::{self, RowRecord, ShardRows};
-use crate::stage::{ROWS_DIFFER, StateFile, tolerance_on};
-
-/// After a restart, shards with so many rows together are computed twice.
-const REPEATED_ROWS: usize = 8;
+use crate::stage::StateFile;
 
 impl<M: LearnerModel> TrainingLoop<'_, M> {
     /// Returns whether early stopping has already ended the training.
@@ -26,6 +20,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
             ));
         }
         trial.confirm_learning_rate()?;
+        self.set_old_metrics_aside()?;
         let saved = self.stage.resume_or_seed(&self.device)?;
         // This may draw the weights, and so must follow the seed.
         if let Some(device) = &self.options.device {
@@ -33,7 +28,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         }
         if let Some(saved) = saved {
             if trial.rank() == 0 && !self.stage.is_skipped() {
-                self.check_repeatable(train, &saved.fingerprints.train)?;
+                self.repeat_first_pass(train)?;
             }
             return self.restore(saved);
         }
@@ -42,6 +37,24 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         // burn has already loaded the epoch that `SupervisedTraining::checkpoint` names.
         self.stage.state.epochs = self.components.checkpoint.unwrap_or(0);
         Ok(false)
+    }
+
+    /// burn's early stopping and `LearnerSummary` would take the files of an earlier stage for those of this stage.
+    fn set_old_metrics_aside(&self) -> Result<()> {
+        let earlier = self.stage.earlier_stages();
+        let begins_anew =
+            earlier > 0 && self.components.checkpoint.is_none() && self.stage.trial.rank() == 0;
+        let Some(folder) = self.options.folder.as_ref().filter(|_| begins_anew) else {
+            return Ok(());
+        };
+        let moved =
+            metrics::move_files(folder, &folder.join(format!("metrics-of-stage-{earlier}")));
+        moved.map_err(|e| {
+            Error::new(format!(
+                "cannot move the metrics in {}: {e}",
+                folder.display()
+            ))
+        })
     }
 
     fn restore(&mut self, mut saved: StateFile) -> Result<bool> {
@@ -75,45 +88,5 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 .read_checkpoint(|folder| Ok(kept.restore(folder)?))?;
         }
         Ok(has_converged)
-    }
-
-    /// The fingerprints of items show neither tensors, nor what the batcher and the model do. Gradients show all three.
-    ///
-    /// This rounds running statistics to f32, and so must come before the checkpoint is loaded.
-    fn check_repeatable(&mut self, train: &TrainLoader<M>, record: &RowRecord) -> Result<()> {
-        if self
-            .stage
-            .train
-            .as_ref()
-            .is_none_or(|loader| loader.dataset_rows != record.dataset_rows)
-        {
-            return Ok(());
-        }
-        // Weights are drawn at their first use, which would take numbers from the first pass only.
-        self.learner.load_model(self.learner.model().into_record());
-        let mut rows = 0;
-        for (shard, _) in &record.shards {
-            let first = self.gradient_of(train, shard)?;
-            if !first.is_close(&self.gradient_of(train, shard)?, tolerance_on(&self.device)) {
-                let text = "the same rows give other gradients each time, so after a restart the weights are not those of an undisturbed run: in the dataset, the batcher and the model, draw random numbers only with Tensor::random";
-                return self.stage.trial.warn(ROWS_DIFFER, text);
-            }
-            rows += shard.rows.len();
-            if rows >= REPEATED_ROWS {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    fn gradient_of(&mut self, train: &TrainLoader<M>, shard: &ShardRows) -> Result<Fingerprint> {
-        let model = self.learner.model();
-        let statistics = RunningStatistics::of(&model);
-        let input = loader::load_shard(&**train, shard.clone())?;
-        self.device.seed(shard.seed);
-        let gradients = self.learner.train_step(input).grads;
-        // Some layers, such as a spectral norm, use their running state in training.
-        statistics.take_changes(&model, &mut Vec::new());
-        Ok(Fingerprint::of_floats(&flat_gradient(&model, gradients)))
     }
 }

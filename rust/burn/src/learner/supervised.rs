@@ -18,7 +18,7 @@ use burn::train::{
 use super::kept::{KeptModels, WatchedStrategy};
 use super::{LaunchOptions, LaunchTrial};
 
-/// Replaces burn's type, and has the same methods, with [`LaunchTrial::launch_trial`] in place of `launch`.
+/// Replaces burn's type, and has the same methods.
 ///
 /// ```no_run
 /// # use burn::train::{Learner, LearnerModel, TrainLoader, ValidLoader};
@@ -34,6 +34,8 @@ pub struct SupervisedTraining<M: LearnerModel> {
     options: LaunchOptions,
     /// As the program has named it.
     named_folder: PathBuf,
+    /// Whether the program has itself called `own_folder` for that folder.
+    knows_own_folder: bool,
     folder: PathBuf,
     strategy: Option<TrainingStrategy<M>>,
     has_gradient_checkpointing: bool,
@@ -52,6 +54,7 @@ impl<M: LearnerModel> SupervisedTraining<M> {
     /// A trial uses [`own_folder`] in place of an absolute folder.
     pub fn new(folder: impl AsRef<Path>, train: TrainLoader<M>, valid: ValidLoader<M>) -> Self {
         let named_folder = folder.as_ref().to_owned();
+        let knows_own_folder = named_folder.strip_prefix("/").is_ok_and(Path::exists);
         // `launch_trial` returns the errors of these two calls.
         let folder = own_folder(folder).map_or_else(|_| named_folder.clone(), PathBuf::from);
         let is_trial = Trial::current().is_ok_and(|trial| !trial.is_by_hand());
@@ -66,6 +69,7 @@ impl<M: LearnerModel> SupervisedTraining<M> {
             options,
             kept: KeptModels::by_default(folder.clone()),
             named_folder,
+            knows_own_folder,
             folder,
             strategy: None,
             has_gradient_checkpointing: false,
@@ -116,6 +120,15 @@ impl<M: LearnerModel> SupervisedTraining<M> {
         self
     }
 
+    /// [`LaunchTrial::launch_trial`] with burn's signature.
+    ///
+    /// # Panics
+    /// If `launch_trial` returns an error.
+    pub fn launch(self, learner: Learner<M>) -> LearningResult<M> {
+        self.launch_trial(learner)
+            .unwrap_or_else(|error| panic!("{error}"))
+    }
+
     /// Like [`LaunchTrial::launch_trial`], for a stage that another training follows. The stage keeps its own `num_epochs`, and returns on all
     /// workers. After a restart, a finished stage returns its model without training.
     ///
@@ -134,7 +147,7 @@ impl<M: LearnerModel> SupervisedTraining<M> {
 
     fn warn_of_files(&self, trial: &Trial) -> Result<()> {
         let own = own_folder(&self.named_folder)?;
-        if self.folder != self.named_folder {
+        if self.folder != self.named_folder && !self.knows_own_folder {
             let shared = self.named_folder.display();
             let text = format!(
                 "all trials would share the absolute folder {shared}, so burn's files go to {own} of each trial. The program's own code still reads and overwrites the files in {shared}: take the path from bonfire_burn::own_folder"

@@ -14,7 +14,7 @@ use burn::train::{
     TrainStep, TrainingComponents, TrainingItem, ValidLoader,
 };
 
-use super::{LaunchOptions, checkpoint, metrics};
+use super::{LaunchOptions, batches, checkpoint, metrics};
 use crate::loader::{self, EpochRequest};
 use crate::records::param_ids;
 use crate::stage::{RemainingEpoch, Stage, StateFile, TrainingEnd};
@@ -48,6 +48,10 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         loop {
             if let Some(end) = end {
                 self.write_metric_files()?;
+                if self.stage.is_last_of_process(end) {
+                    self.stage.compare_workers()?;
+                    self.compare_batches_of_workers(&train)?;
+                }
                 return Ok(end);
             }
             end = self.train_epoch(&train)?;
@@ -138,10 +142,18 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         for (number, batch) in (1..).zip(batches) {
             let model = self.learner.model();
             let mut outputs = Vec::new();
+            let mut first_pass = batch
+                .shards
+                .first()
+                .and_then(|shard| batches::first_pass(&self.stage, &model, shard));
             let gradients = crate::gradients(&model, &mut self.stage.group, batch, |shard| {
                 let input = loader::next_input(inputs)?;
                 self.device.seed(shard.seed);
                 let output = self.learner.train_step(input);
+                if let Some(mut pass) = first_pass.take() {
+                    pass.gradient = batches::fingerprint_of(&model, Some(&output.grads));
+                    self.stage.state.first_pass = Some(pass);
+                }
                 outputs.push(output.item);
                 Ok(output.grads)
             })?;

@@ -1,5 +1,6 @@
 //! A hand-written loop between its first and its last call of `next_epoch`.
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use bonfire_trial::{Error, Position, Result, Shard};
@@ -10,14 +11,19 @@ use super::parts::{self, PartContent, StatePart};
 use super::step::ShardedStep;
 use crate::fingerprint::mix;
 use crate::loader::{self, ShardRows};
+use crate::records::copy_if_present;
 use crate::stage::{RemainingEpoch, Stage, TrainingEnd};
 
 pub(super) struct RunningLoop<'a, O> {
     pub stage: Stage,
     /// `None` with one virtual shard, and between the steps.
     pub step: Option<ShardedStep>,
+    /// Whether `next_batch` has got values that begin anew in each epoch.
+    pub has_sums: bool,
     train: &'a dyn DataLoader<O>,
     device: Device,
+    /// See `OwnLoop::keep_file`.
+    files: Vec<PathBuf>,
     /// The names that `next_epoch` has got.
     names: Vec<&'static str>,
     /// `None` before the first batch of an epoch.
@@ -36,6 +42,7 @@ impl<'a, O> RunningLoop<'a, O> {
     pub fn start(
         mut stage: Stage,
         train: &'a dyn DataLoader<O>,
+        files: Vec<PathBuf>,
         parts: &mut [StatePart<'_>],
     ) -> Result<Self> {
         let device = parts.iter().find_map(|part| part.module()?.device());
@@ -55,6 +62,11 @@ impl<'a, O> RunningLoop<'a, O> {
         }
         if stage.resume_or_seed(&device)?.is_some() {
             stage.read_checkpoint(|folder| parts::read(parts, folder))?;
+            for (number, file) in files.iter().enumerate() {
+                stage.read_checkpoint(|folder| {
+                    Ok(copy_if_present(&place_in(folder, number, file), file)?)
+                })?;
+            }
         } else {
             for part in &mut *parts {
                 if let PartContent::Module(module) = &mut part.content {
@@ -69,6 +81,8 @@ impl<'a, O> RunningLoop<'a, O> {
         Ok(RunningLoop {
             stage,
             step: None,
+            has_sums: false,
+            files,
             train,
             device,
             names,
@@ -96,7 +110,7 @@ impl<'a, O> RunningLoop<'a, O> {
         self.stage.state.count_epoch();
         let end = self.stage.agree_on_end(self.stage.state.has_ended_early)?;
         if self.stage.is_save_due() || end.is_some() {
-            self.stage.save(|folder| parts::write(parts, folder))?;
+            self.save(parts)?;
         }
         Ok(end)
     }
@@ -138,7 +152,7 @@ impl<'a, O> RunningLoop<'a, O> {
         if self.taken > 0 && self.stage.state.batches_done.is_multiple_of(accumulation) {
             let is_stopped = self.stage.agree_on_end(false)?.is_some();
             if self.stage.is_save_due() || is_stopped {
-                self.stage.save(|folder| parts::write(parts, folder))?;
+                self.save(parts)?;
             }
             if is_stopped {
                 return Ok(BatchOutcome::Stopped);
@@ -152,6 +166,16 @@ impl<'a, O> RunningLoop<'a, O> {
         let shard = batch.shards.first().cloned();
         self.step = (self.stage.trial.virtual_shards() > 1).then(|| ShardedStep::new(batch, parts));
         self.load(shard)
+    }
+
+    fn save(&mut self, parts: &[StatePart<'_>]) -> Result<()> {
+        self.stage.save(|folder| {
+            for (number, file) in self.files.iter().enumerate() {
+                let copied = copy_if_present(file, &place_in(folder, number, file));
+                copied.map_err(|e| format!("{}: {e}", file.display()))?;
+            }
+            parts::write(parts, folder)
+        })
     }
 
     fn begin_epoch(&mut self, parts: &mut [StatePart<'_>]) -> Result<()> {
@@ -178,7 +202,8 @@ impl<'a, O> RunningLoop<'a, O> {
             self.stage
                 .read_checkpoint(|folder| parts::read(parts, folder))?;
         }
-        self.stage.state.lacks_train_metrics = is_continued && parts.len() == self.names.len();
+        self.has_sums = parts.len() > self.names.len();
+        self.stage.state.lacks_train_metrics = is_continued && !self.has_sums;
         self.epoch = Some(self.stage.begin_epoch(self.train)?);
         self.taken = 0;
         Ok(())
@@ -211,6 +236,11 @@ impl<'a, O> RunningLoop<'a, O> {
         }
         self.stage.position_of(&state)
     }
+}
+
+fn place_in(checkpoint: &Path, number: usize, file: &Path) -> PathBuf {
+    let name = file.file_name().unwrap_or_default().display();
+    checkpoint.join(format!("file-{}-{name}", number + 1))
 }
 
 fn apply_pending_updates(parts: &[StatePart<'_>]) {

@@ -1,6 +1,6 @@
 //! Checks that a restarted process, and each further worker, reads the rows that the first worker has read.
 
-use bonfire_trial::{Error, Result};
+use bonfire_trial::Result;
 use burn::tensor::Device;
 use serde::{Deserialize, Serialize};
 
@@ -65,14 +65,11 @@ impl Stage {
     }
 
     /// Must come after the last step of this process, because reading may advance a generator of the dataset.
-    pub(super) fn compare_workers(&mut self) -> Result<()> {
+    pub fn compare_workers(&mut self) -> Result<()> {
         if self.trial.workers() == 1 {
             return Ok(());
         }
-        let mut bytes = serde_json::to_vec(&self.row_records()).map_err(Error::new)?;
-        bytes.resize(self.broadcast_number(bytes.len() as u64)? as usize, 0);
-        self.broadcast_bytes(&mut bytes)?;
-        let records = serde_json::from_slice(&bytes).map_err(Error::new)?;
+        let records = self.broadcast(&self.row_records())?;
         self.compare(&records, self.trial.rank() > 0, "between the workers")
     }
 

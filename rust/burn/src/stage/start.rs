@@ -9,6 +9,8 @@ use std::sync::Arc;
 use bonfire_trial::{Batch, Error, Result};
 use burn::data::dataloader::{DataLoader, DataLoaderIterator};
 use burn::tensor::Device;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::finished::{OpenCheckpoint, StageStart};
 use super::{ROWS_DIFFER, Stage, StateFile, TrainingState};
@@ -30,10 +32,7 @@ impl Stage {
             self.last_checkpoint =
                 self.read_checkpoint(|folder| Ok(OpenCheckpoint::open(folder)?))?;
             if self.is_skipped() {
-                println!(
-                    "stage {} is already trained",
-                    self.finished.checkpoints.len() + 1
-                );
+                println!("stage {} is already trained", self.earlier_stages() + 1);
             } else {
                 self.report_restart(&saved.state)?;
                 self.compare_with_checkpoint(&saved.fingerprints)?;
@@ -153,13 +152,22 @@ impl Stage {
         Ok(())
     }
 
-    pub(super) fn broadcast_number(&mut self, number: u64) -> Result<u64> {
+    /// The number of the first worker.
+    pub fn broadcast_number(&mut self, number: u64) -> Result<u64> {
         let mut bytes = number.to_le_bytes();
         self.broadcast_bytes(&mut bytes)?;
         Ok(u64::from_le_bytes(bytes))
     }
 
-    pub(super) fn broadcast_bytes(&mut self, bytes: &mut [u8]) -> Result<()> {
+    /// The value of the first worker.
+    pub fn broadcast<T: Serialize + DeserializeOwned>(&mut self, own: &T) -> Result<T> {
+        let mut bytes = serde_json::to_vec(own).map_err(Error::new)?;
+        bytes.resize(self.broadcast_number(bytes.len() as u64)? as usize, 0);
+        self.broadcast_bytes(&mut bytes)?;
+        serde_json::from_slice(&bytes).map_err(Error::new)
+    }
+
+    fn broadcast_bytes(&mut self, bytes: &mut [u8]) -> Result<()> {
         let mut values: Vec<_> = bytes.iter().copied().map(f32::from).collect();
         self.group.broadcast(&mut values)?;
         for (byte, value) in bytes.iter_mut().zip(values) {

@@ -8,6 +8,8 @@ use bonfire_trial::Position;
 use serde::{Deserialize, Serialize};
 
 use super::rows::RowRecords;
+use crate::fingerprint::Fingerprint;
+use crate::loader::ShardRows;
 use crate::records::BoxedError;
 
 const FORMAT: u32 = 1;
@@ -47,6 +49,17 @@ pub struct TrainingState {
     /// Whether a hand-written loop has called `end_early`.
     #[serde(default)]
     pub has_ended_early: bool,
+    pub first_pass: Option<FirstPass>,
+}
+
+/// A Learner's first pass over its model, which a restarted process can repeat.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct FirstPass {
+    pub shard: ShardRows,
+    /// The trial, the build and the device.
+    pub conditions: String,
+    pub weights: Fingerprint,
+    pub gradient: Fingerprint,
 }
 
 /// The content of a checkpoint's `state.json`.
@@ -106,5 +119,26 @@ impl StateFile {
             folder.join(STATE_FILE),
             serde_json::to_vec(&self)?,
         )?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_of_version_0_4_0_is_read() {
+        let text = r#"{"format":1,"state":{"seed":11787875197477899795,"virtual_shards":1,"build":17713132390049308917,"rows":[35,42],
+            "epochs":1,"rows_done":0,"batches_done":0,"lacks_train_metrics":false,"step":5},
+            "metrics":{"1":{"valid.loss":"1.3310610055923462"}},"param_ids":[7968098690535826397]}"#;
+        let saved: StateFile = serde_json::from_str(text).unwrap();
+        assert_eq!(
+            saved.state.position(),
+            Position {
+                epoch: 1.0,
+                step: 5
+            }
+        );
+        assert_eq!(saved.metrics[&1]["valid.loss"], "1.3310610055923462");
     }
 }

@@ -115,7 +115,15 @@ std::string identity(const Launch &launch) {
   return text;
 }
 
+// Before autotune, cubecl measures the peak speed of a GPU with gigabytes that nobody reads. Since
+// these kernels take no time here, no candidate comes near the peak, and autotune tries them all.
+bool measures_peak_speed(const Kernel &kernel) {
+  return kernel.name.starts_with("prime_buffer_") ||
+         kernel.name.find("_throughput_") != std::string::npos;
+}
+
 bool should_run(const Launch &launch) {
+  if (measures_peak_speed(*launch.kernel)) return false;
   if (settings().blocks != Blocks::ENDS) return settings().blocks == Blocks::ALL;
   static auto &seen = *new std::unordered_set<std::string>;
   auto [entry, is_new] = seen.insert(identity(launch));

@@ -3,16 +3,17 @@
 use burn::prelude::*;
 use burn::tensor::activation::softmax;
 use serde_json::{Value, json};
-use shapes::Settings;
-use shapes::data::SIDE;
-use shapes::model::Model;
+
+use crate::Settings;
+use crate::data::SIDE;
+use crate::model::Model;
 
 type Failure = Box<dyn std::error::Error>;
 
-fn main() -> Result<(), Failure> {
+pub fn serve() -> Result<(), Failure> {
     let checkpoint = std::env::var("BONFIRE_RESUME")?;
     let settings = Settings::load(format!("{checkpoint}/config.json"))?;
-    let model = settings.model.init(&shapes::device());
+    let model = settings.model.init(&crate::device());
     let model = model.try_load_file(format!("{checkpoint}/model.bpk"))?;
     let classes = ["ring", "square", "cross", "bar"];
     println!(
@@ -50,7 +51,7 @@ fn predict(model: &Model, row: &Value) -> Result<Vec<f32>, Failure> {
     }
     let image = Tensor::from_data(
         TensorData::new(pixels, [1, 1, SIDE, SIDE]),
-        &shapes::device(),
+        &crate::device(),
     );
     Ok(softmax(model.forward(image), 1).try_into_vec_as()?)
 }
