@@ -192,7 +192,7 @@ impl<'a, O> OwnLoop<'a, O> {
                     && running.has_sums
                     && metrics.iter().any(|(name, _)| name.starts_with("train."))
                 {
-                    let text = "a sum in the loop has only the rows of the first worker, so train.* is too small if the sum is divided by the length of the dataset: count the rows in the loop too";
+                    let text = "a sum in the loop has only the rows of the first worker, so train.* is too small if the sum is divided by the length of the dataset: count the rows in the loop too, and log the mean under another name, such as shard.loss";
                     trial.warn("train-metric", text)?;
                 }
                 running.position_of_values()

@@ -52,6 +52,7 @@ def restarted(fleet, switches, parameters, workers=1):
         ("augment", DIFFER),
         ("augment-batches", DIFFER),
         ("vocabulary", DIFFER),
+        ("vocabulary recompute recomputing-model", DIFFER),
         ("loop keep-first", set()),
         ("loop buckets unseeded", DIFFER),
         ("loop augment", DIFFER),

@@ -48,14 +48,17 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         let Some(first) = self.usable_first_pass() else {
             return Ok(());
         };
-        // The visit draws the weights.
-        self.device.seed(self.stage.state.seed);
         let model = self.learner.model();
-        let is_comparable = fingerprint_of(&model, None).is_close(&first.weights, CPU_TOLERANCE)
-            && first.conditions == conditions_of(&self.stage, &model);
+        // The visit also draws the weights that are still missing.
+        let has_same_weights = fingerprint_of(&model, None).is_close(&first.weights, CPU_TOLERANCE);
+        let has_same_conditions = first.conditions == conditions_of(&self.stage, &model);
+        if has_same_conditions && !has_same_weights {
+            let text = "bonfire cannot check that the batches are the same after a restart, because the program has made other first weights: call device.seed with a fixed seed before the model is made";
+            self.stage.trial.warn("unchecked-rows", text)?;
+        }
         let found = self.gradient_of(&model, train, &first.shard)?;
-        // Otherwise, a second pass still shows random numbers that do not come from burn.
-        let expected = if is_comparable {
+        // Without a comparable record, a second pass still shows random numbers that do not come from burn.
+        let expected = if has_same_weights && has_same_conditions {
             first.gradient
         } else {
             self.gradient_of(&model, train, &first.shard)?

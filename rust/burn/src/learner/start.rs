@@ -21,7 +21,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         }
         trial.confirm_learning_rate()?;
         self.set_old_metrics_aside()?;
-        let saved = self.stage.resume_or_seed(&self.device)?;
+        let saved = self.stage.resume_and_seed(&self.device)?;
         // This may draw the weights, and so must follow the seed.
         if let Some(device) = &self.options.device {
             self.learner.fork(device);

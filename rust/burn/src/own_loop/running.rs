@@ -60,7 +60,7 @@ impl<'a, O> RunningLoop<'a, O> {
         if optimizers == 0 {
             stage.trial.warn("no-optimizer", "state! names no optimiser, so a restart loses the optimiser's momentum: add the optimiser")?;
         }
-        if stage.resume_or_seed(&device)?.is_some() {
+        if stage.resume_and_seed(&device)?.is_some() {
             stage.read_checkpoint(|folder| parts::read(parts, folder))?;
             for (number, file) in files.iter().enumerate() {
                 stage.read_checkpoint(|folder| {

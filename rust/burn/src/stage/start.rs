@@ -24,8 +24,8 @@ pub struct RemainingEpoch<'a, O> {
 }
 
 impl Stage {
-    /// Returns the state of the checkpoint, or else seeds the device for drawing the weights.
-    pub fn resume_or_seed(&mut self, device: &Device) -> Result<Option<StateFile>> {
+    /// Returns the state of the checkpoint, if any. Seeds the device, so that each start of the stage draws the same first weights.
+    pub fn resume_and_seed(&mut self, device: &Device) -> Result<Option<StateFile>> {
         let saved = self.read_checkpoint(StateFile::read)?;
         if let Some(saved) = &saved {
             self.state = saved.state.clone();
@@ -41,8 +41,8 @@ impl Stage {
             // The drawn number stands for the seed that the program has given its device.
             self.state.seed =
                 self.broadcast_number(draw_random_bits(device) ^ self.trial.seed())?;
-            device.seed(self.state.seed);
         }
+        device.seed(self.state.seed);
         self.state.virtual_shards = self.trial.virtual_shards();
         self.state.build = build_hash();
         Ok(saved)
