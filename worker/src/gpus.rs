@@ -62,6 +62,8 @@ pub struct Gpu {
     pub driver: Option<String>,
     /// The result of its test.
     pub support: GpuSupport,
+    /// What the process of a failed test has said, for the report of `worker check`.
+    pub failure_details: Vec<String>,
     /// How built-in models use it, if they can.
     pub for_models: Option<LocalGpu>,
     /// Its number in CUDA when it was listed, if that is certain.

@@ -69,18 +69,32 @@ fn describe_gpu(gpu: &GpuReport) -> String {
         lines += "\n";
         lines += &describe_speed(&gpu.speed);
     }
-    let of_models = (gpu.models.iter()).map(|m| (m.model, m.precision, &m.problem, &m.details));
-    let of_speed = (gpu.speed.iter()).map(|s| (s.model, s.precision, &s.problem, &s.details));
-    for (model, precision, problem, details) in of_models.chain(of_speed) {
-        if let Some(problem) = problem {
-            let _ = writeln!(lines, "{model} in {precision}: {problem}");
-        }
-        for line in details {
-            let _ = writeln!(lines, "  {line}");
-        }
+    // A table would cut these texts.
+    for model in &gpu.models {
+        let title = format!("{} in {}", model.model, model.precision);
+        lines += &explain(
+            &title,
+            model.problem.as_ref().or(model.skipped.as_ref()),
+            &model.details,
+        );
     }
-    if let Some(problem) = &gpu.problem {
-        let _ = writeln!(lines, "problem: {problem}");
+    for speed in &gpu.speed {
+        let title = format!("{} in {}", speed.model, speed.precision);
+        lines += &explain(
+            &title,
+            speed.problem.as_ref().or(speed.skipped.as_ref()),
+            &speed.details,
+        );
+    }
+    lines + &explain("problem", gpu.problem.as_ref(), &gpu.details)
+}
+
+fn explain(title: &str, reason: Option<&String>, details: &[String]) -> String {
+    let mut lines = reason
+        .map(|reason| format!("{title}: {reason}\n"))
+        .unwrap_or_default();
+    for line in details {
+        let _ = writeln!(lines, "  {line}");
     }
     lines
 }
@@ -128,7 +142,7 @@ fn describe_speed(networks: &[SpeedReport]) -> String {
 fn result(skipped: Option<&String>, problem: Option<&String>) -> String {
     match (skipped, problem) {
         (_, Some(_)) => "failed".to_owned(),
-        (Some(why), None) => format!("skipped: {why}"),
+        (Some(_), None) => "skipped".to_owned(),
         (None, None) => "ok".to_owned(),
     }
 }

@@ -19,7 +19,7 @@ def test_the_check_fails_on_a_gpu_that_computes_nothing(tmp_path):
     checked = CountingMachine(tmp_path, "75", NVIDIA_API_KEY="a secret").run("worker", "check")
     assert checked.returncode == 1
     assert checked.stdout.count("the losses differ from those of the CPU by 100.0 %") == 11
-    assert checked.stdout.count("skipped: the GPU has no bf16") == 5
+    assert checked.stdout.count("in bf16: the GPU has no bf16") == 5
     facts = [platform.release(), "LD_LIBRARY_PATH=", "sm_75", "cuda_nvrtc/lib/libnvrtc.so.12"]
     numbers = ["step 6: loss 0.000000 (CPU ", "the gradient of output.weight differs by 1.0e0"]
     assert all(text in checked.stdout for text in facts + numbers), checked.stdout

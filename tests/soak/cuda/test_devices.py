@@ -143,12 +143,27 @@ def test_a_missing_driver_library_is_named(machine, tmp_path):
     assert checked.returncode == 1 and "NVIDIA's driver library libcuda.so.1 is missing" in checked.stdout
 
 
-def test_a_toolkit_is_found_through_cuda_path(tmp_path):
+@pytest.fixture
+def toolkit(tmp_path):
     toolkit = tmp_path / "toolkit"
     (toolkit / "include").mkdir(parents=True)
     (toolkit / "lib64").symlink_to(WHEELS / "cuda_nvrtc/lib")
     for name, header in {path.name: path for path in WHEELS.glob("*/include/*")}.items():
         (toolkit / "include" / name).symlink_to(header)
+    return toolkit
+
+
+@has_no_toolkit
+def test_the_check_has_the_message_of_a_compiler_that_fails(tmp_path, toolkit):
+    header = toolkit / "include/mma.h"
+    header.unlink()
+    header.write_text("#error this header is damaged\n")
+    checked = CountingMachine(tmp_path, "80", PATH=NO_PYTHON, CUDA_PATH=str(toolkit)).run("worker", "check")
+    assert checked.returncode == 1
+    assert "this header is damaged" in checked.stdout and f"compiler: {toolkit}/lib64" in checked.stdout, checked.stdout
+
+
+def test_a_toolkit_is_found_through_cuda_path(tmp_path, toolkit):
     assert CountingMachine(tmp_path, "80", PATH=NO_PYTHON, CUDA_PATH=str(toolkit)).train("linear")
 
 

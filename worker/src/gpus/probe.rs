@@ -15,7 +15,22 @@ use super::toolkit::{self, Toolkit};
 use super::{Gpu, cache, variables};
 
 /// How built-in models use a GPU, and whether it computes in bf16; or why they cannot.
-type Tested = Result<(LocalGpu, bool), String>;
+type Tested = Result<(LocalGpu, bool), ProbeFailure>;
+
+#[derive(Clone)]
+struct ProbeFailure {
+    problem: String,
+    details: Vec<String>,
+}
+
+impl<T: Into<String>> From<T> for ProbeFailure {
+    fn from(problem: T) -> ProbeFailure {
+        ProbeFailure {
+            problem: problem.into(),
+            details: Vec::new(),
+        }
+    }
+}
 
 pub(super) struct Probe {
     /// For compiled kernels, and for links to toolkits.
@@ -60,10 +75,10 @@ impl Probe {
 
     async fn test(&self, position: usize, mut gpu: Gpu) -> Gpu {
         let (tested, cuda_problem) = if !HAS_GPU {
-            (Err(DeviceError::NoGpu.to_string()), None)
+            (Err(DeviceError::NoGpu.to_string().into()), None)
         } else if gpu.was_lost {
             let problem = "it was lost when the worker started, and is tested once it is back and the worker runs no trial";
-            (Err(problem.to_owned()), None)
+            (Err(problem.into()), None)
         } else if gpu.is_nvidia() {
             match self.with_cuda(position, &gpu).await {
                 Ok(tested) => (Ok(tested), None),
@@ -72,11 +87,13 @@ impl Probe {
         } else {
             (self.with_vulkan(&gpu).await, None)
         };
+        let failure = cuda_problem.or_else(|| tested.as_ref().err().cloned());
         gpu.support = GpuSupport {
             numerics: tested.as_ref().ok().map(|(gpu, _)| gpu.numerics.clone()),
             has_bf16: matches!(tested, Ok((_, true))),
-            problem: cuda_problem.or_else(|| tested.as_ref().err().cloned()),
+            problem: failure.as_ref().map(|failure| failure.problem.clone()),
         };
+        gpu.failure_details = failure.map(|failure| failure.details).unwrap_or_default();
         gpu.for_models = tested.ok().map(|(gpu, _)| gpu);
         gpu
     }
@@ -85,7 +102,10 @@ impl Probe {
     async fn with_cuda(&self, position: usize, gpu: &Gpu) -> Tested {
         let selection = variables(&[&gpu.device], std::slice::from_ref(gpu));
         let described = GpuTask::DescribeCuda.run::<CudaGpu>(&selection).await;
-        let cuda = described.map_err(|error| error.text)?;
+        let cuda = described.map_err(|error| ProbeFailure {
+            problem: error.text,
+            details: error.details,
+        })?;
         let find = || async {
             let found = tokio::task::spawn_blocking(toolkit::find_all);
             found.await.unwrap_or_default()
@@ -114,10 +134,15 @@ impl Probe {
             };
             match run_test(local, cuda.has_bf16()).await {
                 Ok(tested) => return Ok(tested),
-                Err(failed) => problem = problem.or(Some(failed)),
+                Err(mut failed) => {
+                    failed
+                        .details
+                        .insert(0, format!("compiler: {}", toolkit.nvrtc().display()));
+                    problem = problem.or(Some(failed));
+                }
             }
         }
-        Err(problem.unwrap_or_else(|| toolkit::explain_missing(&cuda, toolkits)))
+        Err(problem.unwrap_or_else(|| toolkit::explain_missing(&cuda, toolkits).into()))
     }
 
     async fn with_vulkan(&self, gpu: &Gpu) -> Tested {
@@ -149,9 +174,9 @@ async fn run_test(gpu: LocalGpu, has_bf16: bool) -> Tested {
     match GpuTask::Test(gpu.device.clone()).run(&gpu.variables).await {
         Ok(has_bf16) => Ok((gpu, has_bf16)),
         Err(error) if error.is_out_of_memory => Ok((gpu, has_bf16)),
-        Err(error) => Err(format!(
-            "the test of {} failed: {}",
-            gpu.numerics, error.text
-        )),
+        Err(error) => Err(ProbeFailure {
+            problem: format!("the test of {} failed: {}", gpu.numerics, error.text),
+            details: error.details,
+        }),
     }
 }

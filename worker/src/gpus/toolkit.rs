@@ -132,7 +132,7 @@ impl Toolkit {
         (toolkit.nvrtc().exists() && HEADERS.iter().all(has)).then_some(toolkit)
     }
 
-    fn nvrtc(&self) -> PathBuf {
+    pub fn nvrtc(&self) -> PathBuf {
         let major = self.version.0;
         self.libraries.join(format!("libnvrtc.so.{major}"))
     }

@@ -49,6 +49,8 @@ pub struct GpuReport {
     pub compiler: Option<String>,
     /// What is missing, and how to install it.
     pub problem: Option<String>,
+    /// What the process of the failed test has said.
+    pub details: Vec<String>,
     pub models: Vec<ModelReport>,
     /// Empty unless it was asked for.
     pub speed: Vec<SpeedReport>,
@@ -127,6 +129,7 @@ impl GpuReport {
             numerics: gpu.support.numerics.clone(),
             compiler: compiler_of(gpu),
             problem: gpu.support.problem.clone(),
+            details: gpu.failure_details.clone(),
             models: Vec::new(),
             speed: Vec::new(),
         }
