@@ -5,9 +5,9 @@ import subprocess
 from itertools import product
 
 import pytest
-from support.emulator import WHEELS
 
 from support.cuda_machine import FAMILIES, MODELS, CountingMachine, arithmetic, write_spec
+from support.emulator import WHEELS
 from support.ptx import follow
 from support.waiting import wait_until
 

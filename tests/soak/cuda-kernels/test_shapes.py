@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from functools import cache
 
 import pytest
-from support.emulator import WHEELS
 
 from support.cuda_machine import NETWORKS, CountingMachine, write_networks
+from support.emulator import WHEELS
 from support.ptx import follow, parse
 
 MULTIPROCESSORS = 108

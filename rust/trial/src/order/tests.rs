@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use super::*;
 
 fn in_pieces(order: Order, piece_rows: usize, row_bytes: u64) -> Order {
-    let rows = Order::new(order.rows, piece_rows).steps(0).collect();
+    let rows = Order::new(order.rows, piece_rows).steps(0);
     let pieces = Some(Arc::new(DownloadPieces { rows, row_bytes }));
     Order { pieces, ..order }
 }
@@ -124,4 +124,24 @@ fn the_order_of_paused_trials_stays() {
             16_069_445_015_487_818_012
         )
     );
+}
+
+#[test]
+fn a_sample_draws_each_row_equally_often_and_anew_in_each_epoch() {
+    let order = Order::sampled(10, 10_000, 10_000);
+    let [first, second] = [1, 2].map(|epoch| {
+        order
+            .divide(17, epoch, 0, 1, 0..1)
+            .unwrap()
+            .remove(0)
+            .shards
+            .remove(0)
+            .rows
+    });
+    assert_ne!(first, second);
+    for row in 0..10 {
+        // The standard deviation is 30.
+        let count = first.iter().filter(|drawn| **drawn == row).count();
+        assert!(count.abs_diff(1_000) < 120, "{row}: {count}");
+    }
 }
