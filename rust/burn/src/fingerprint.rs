@@ -18,6 +18,7 @@ pub struct Fingerprint {
     words: u64,
     /// The sum of the floats with random weights. Unlike a hash, the sum changes little by rounding.
     sum: f64,
+    /// The scale for the tolerance. Also shows differences that cancel each other in `sum`.
     squares: f64,
 }
 
@@ -60,6 +61,7 @@ impl Fingerprint {
     pub fn is_close(&self, other: &Fingerprint, tolerance: f64) -> bool {
         self.has_same_words(other)
             && (self.sum - other.sum).abs() <= tolerance * self.squares.sqrt()
+            && (self.squares - other.squares).abs() <= 2.0 * tolerance * self.squares
     }
 
     /// Returns the key of the next token.

@@ -198,7 +198,7 @@ fn are_replaced(rows: &[RowReadings], is_same: fn(&Fingerprint, &Fingerprint) ->
             replaced += 1;
         }
     }
-    replaced > unsteady && 8 * replaced >= rows.len()
+    replaced > 3 * unsteady && 8 * replaced >= rows.len()
 }
 
 #[cfg(test)]

@@ -77,12 +77,12 @@ fn fill<S: DeserializeOwned>(mut tree: Value, parameters: &Parameters) -> Result
             field_path == "." || format!("{name}.").starts_with(&format!("{field_path}."))
         });
         Error::new(match names.cloned().collect::<Vec<_>>().join(", ") {
+            _ if error.inner().to_string().contains("invalid type: unit variant") => format!(
+                "the chosen variant {field_path} has fields: give each a parameter, such as {field_path}.FIELD"
+            ),
             names if names.is_empty() => format!(
                 "the field {field_path} of the settings cannot pass through JSON: {}",
                 error.inner()
-            ),
-            names if error.inner().to_string().contains("invalid type: unit variant") => format!(
-                "parameter {names}: this variant has fields; give each a parameter, such as {field_path}.VARIANT.FIELD"
             ),
             names => format!("parameter {names}: {}", error.inner()),
         })
@@ -212,7 +212,7 @@ mod tests {
         );
         check(json!({"rule": "Adam"}), "Adam { beta: 0.75 }");
         check(json!({"rule": "Plain"}), "rule: Plain");
-        check(json!({"rule": "Sgd"}), "such as rule.VARIANT.FIELD");
+        check(json!({"rule": "Sgd"}), "such as rule.Sgd.FIELD");
         check(
             json!({"rule.Sgd.momentum": 0.5}),
             "missing field `nesterov`",
