@@ -62,7 +62,7 @@ class TrialRunner:
         self.machine.share_kernels()
         self.kind = kind
         if kind == "resnet":
-            # The emulator needs a second for each image.
+            # Few images, because the emulator is slow with the wide first layer.
             write_resnet(folder / "resnet")
             write_pictures(folder / "pictures", 30)
         self.spec = write_spec(folder, "mlp" if kind == "regression" else kind)

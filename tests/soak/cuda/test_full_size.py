@@ -27,7 +27,7 @@ def bert(layers, vocabulary):
 
 # Further blocks and layers repeat the shapes of the second one.
 ALL_SHAPES = {"resnet": resnet([2] * 4, 224), "bert": bert(2, 30_522)}
-# The widths are those of the real networks. The emulator would take hours for all rows.
+# The widths are those of the real networks. Fewer rows and pixels keep the soak within an hour.
 FULL_WIDTH = {"resnet": resnet([1] * 4, 64) | {"rows": 8}, "bert": bert(1, 251) | {"rows": 4}}
 
 
