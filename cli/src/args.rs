@@ -29,7 +29,7 @@ pub use checkpoint::{CheckpointCommand, ExportWeights, WeightsFormat};
 pub use dataset::{AddFiles, DatasetCommand, DiffDatasets, ReadingArgs, UpdateDataset};
 pub use deployment::{Apply, DeploymentCommand};
 pub use feature::FeatureCommand;
-pub use fleet::{ByUser, FleetCommand, SetAside};
+pub use fleet::{ByUser, FleetCommand, Queue, SetAside};
 pub use gc::Gc;
 pub use help::{asks_for_json_lines, parse};
 pub use import::{ImportCommand, ImportMlflow};
@@ -184,8 +184,13 @@ pub enum Command {
     #[command(after_help = "Example:\n  bonfire sweep list", subcommand)]
     Sweep(SweepCommand),
     /// Show who runs on which GPU, who waits and why, and the GPU hours of each user
-    #[command(after_help = "Examples:\n  bonfire queue\n  bonfire queue --user ann -o json")]
-    Queue(ByUser),
+    #[command(
+        after_help = "Examples:\n  bonfire queue\n  bonfire queue --user ann -o json\n  bonfire queue --period last-month --csv"
+    )]
+    Queue(Queue),
+    /// Show each GPU with its owner and load, and the queue; live in a terminal
+    #[command(after_help = "Examples:\n  bonfire top\n  bonfire top -o json")]
+    Top,
     /// Simulate a sweep on a table of known results
     #[command(
         after_help = "Examples:\n  bonfire sim space.yaml --table results.parquet --workers 64\n  bonfire sim space.yaml --table results.parquet --workers 512 --mtbf 2h --seed 3 -o json"

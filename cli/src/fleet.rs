@@ -1,12 +1,14 @@
 //! The `fleet` commands.
 
 pub mod backup;
+mod hours;
 pub mod open;
 pub mod queue;
 mod repair;
 pub mod restore;
 mod temporary;
 pub mod token;
+pub mod top;
 pub mod up;
 pub mod worker_check;
 

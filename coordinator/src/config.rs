@@ -105,6 +105,8 @@ pub struct Limits {
     /// `limits.time` of specs that have none, and the highest one that specs may have.
     pub trial_seconds_default: Option<std::num::NonZeroU32>,
     pub trial_seconds_max: Option<std::num::NonZeroU32>,
+    /// An interactive job ends after this time with idle GPUs and no input.
+    pub interactive_idle_seconds: Option<std::num::NonZeroU32>,
     /// Workers delete outputs that could not be stored after this time.
     pub output_keep_seconds: u64,
     /// Age after which uploaded blobs are deleted if nothing uses them.
@@ -138,6 +140,7 @@ impl Default for Limits {
             output_bytes_max: 100_000_000_000,
             trial_seconds_default: None,
             trial_seconds_max: None,
+            interactive_idle_seconds: None,
             output_keep_seconds: bonfire_domain::outputs::KEEP_SECONDS,
             blob_orphan_seconds: 3_600,
             backup_keep_seconds: 7 * 24 * 3_600,

@@ -73,3 +73,15 @@ impl ByUser {
         self.user.is_none() || self.user.as_deref() == owner
     }
 }
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Queue {
+    #[command(flatten)]
+    pub by: ByUser,
+    /// Show only the GPU hours and their mean load in these days (UTC): last-month, this-month, today, 30d, 2026-12, or FIRST..LAST
+    #[arg(long, value_name = "PERIOD")]
+    pub period: Option<String>,
+    /// Print the hours of the period as CSV
+    #[arg(long, requires = "period")]
+    pub csv: bool,
+}

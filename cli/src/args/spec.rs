@@ -4,8 +4,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use bonfire_client::sweep::sbatch;
 use bonfire_domain::spec::TEXT_BYTES_MAX;
 use clap::Args;
+use serde_json::json;
 
 /// A spec with its overrides.
 #[derive(Clone, Debug, Args)]
@@ -62,6 +64,12 @@ pub struct WorkArgs {
     /// Number of GPUs for each process; the same as --set resources.gpu=N
     #[arg(long, value_name = "N")]
     gpu: Option<String>,
+    /// Time limit of each trial, such as 90m or 2:00:00; the same as --set limits.time=DURATION
+    #[arg(long, value_name = "DURATION")]
+    time: Option<String>,
+    /// Name of the sweep, which gets a random suffix; the same as --set name=NAME
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
     /// Run in this folder (for a spec: in its folder) with the variables of this shell, and upload nothing; the same as --set workdir=here
     #[arg(long)]
     here: bool,
@@ -72,17 +80,23 @@ pub struct WorkArgs {
 
 impl WorkArgs {
     pub fn overrides(&self) -> Vec<(String, String)> {
-        let gpu = self
-            .gpu
-            .clone()
-            .map(|gpu| ("resources.gpu".to_owned(), gpu));
-        let here = self.here.then(|| ("workdir".to_owned(), "here".to_owned()));
-        self.overrides
-            .iter()
-            .cloned()
-            .chain(gpu)
-            .chain(here)
-            .collect()
+        let time = self
+            .time
+            .as_ref()
+            .map(|time| sbatch::duration(time).unwrap_or_else(|| time.clone()));
+        let flags = [
+            ("resources.gpu", self.gpu.clone()),
+            ("limits.time", time),
+            (
+                "name",
+                self.name.as_ref().map(|name| json!(name).to_string()),
+            ),
+            ("workdir", self.here.then(|| "here".to_owned())),
+        ];
+        let flags = flags
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.to_owned(), value?)));
+        self.overrides.iter().cloned().chain(flags).collect()
     }
 
     /// `None` for a command.

@@ -32,6 +32,23 @@ pub enum TokenCommand {
         #[arg(long, value_name = "NAME", value_parser = parse_account)]
         account: Option<String>,
     },
+    /// Change the limits of a submitter; its token stays valid, and its running trials go on
+    #[command(after_help = "Example:\n  bonfire token edit ann --max-gpus 8 --max-priority 10")]
+    Edit {
+        /// Name of the token
+        name: String,
+        /// The highest resources.priority of its sweeps
+        #[arg(
+            long,
+            value_name = "N",
+            allow_negative_numbers = true,
+            required_unless_present = "max_gpus"
+        )]
+        max_priority: Option<i16>,
+        /// How many GPUs its trials may have at a time, or none for no limit
+        #[arg(long, value_name = "N", value_parser = parse_gpu_limit)]
+        max_gpus: Option<GpuLimit>,
+    },
     /// List the tokens
     #[command(after_help = "Example:\n  bonfire token list")]
     List,
@@ -56,6 +73,16 @@ pub enum TokenRole {
     Submitter,
     /// Read everything and change nothing
     Read,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct GpuLimit(pub Option<u32>);
+
+fn parse_gpu_limit(text: &str) -> Result<GpuLimit, &'static str> {
+    let limit = (text != "none").then(|| text.parse()).transpose();
+    limit
+        .map(GpuLimit)
+        .map_err(|_| "expected a whole number, or none")
 }
 
 fn parse_account(text: &str) -> Result<String, String> {

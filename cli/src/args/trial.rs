@@ -124,7 +124,8 @@ pub struct AddFile {
 
 #[derive(Clone, Debug, Args)]
 pub struct GetFile {
-    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep. With the name of a sweep, each
+    /// of its trials gets a subfolder with its number
     pub trial: String,
     /// Name of the artifact or of a folder of artifacts; `.` is all of them
     pub name: String,

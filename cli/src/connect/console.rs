@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Read};
 use bonfire_client::{Error, text};
 use bonfire_proto::client::Fleet;
 use bonfire_runtime::protocol::attach::{
-    FromTrial, Open, PIECE_BYTES_MAX, Terminal, ToTrial, UNTAKEN_MAX,
+    FromTrial, Open, PIECE_BYTES_MAX, Terminal, TerminalModes, ToTrial, UNTAKEN_MAX,
 };
 use bonfire_runtime::protocol::frames::{Decoder, encode};
 use nix::libc;
@@ -23,7 +23,7 @@ pub struct Console {
 }
 
 /// Passes each key on, also Ctrl-C, until it is dropped.
-struct RawMode(Termios);
+pub struct RawMode(Termios);
 
 /// `None` if the program has not started yet, or has just ended.
 ///
@@ -64,22 +64,13 @@ impl Console {
         Ok(Console { args, input: None })
     }
 
-    #[allow(unsafe_code)]
     pub fn terminal(&self) -> Option<Terminal> {
-        let mut size = libc::winsize {
-            ws_row: 24,
-            ws_col: 80,
-            ws_xpixel: 0,
-            ws_ypixel: 0,
-        };
-        // SAFETY: the pointer is valid during the call.
-        self.args
-            .tty
-            .then(|| unsafe { libc::ioctl(0, libc::TIOCGWINSZ, &raw mut size) })?;
+        let size = self.args.tty.then(|| window_size(io::stdin()))?;
         Some(Terminal {
             kind: std::env::var("TERM").unwrap_or_else(|_| "xterm".to_owned()),
             rows: size.ws_row,
             columns: size.ws_col,
+            modes: TerminalModes::of(io::stdin()),
         })
     }
 
@@ -155,8 +146,21 @@ pub fn note_unused_input(is_shell: bool) {
     }
 }
 
+#[allow(unsafe_code)]
+pub fn window_size(terminal: impl std::os::fd::AsRawFd) -> libc::winsize {
+    let mut size = libc::winsize {
+        ws_row: 24,
+        ws_col: 80,
+        ws_xpixel: 0,
+        ws_ypixel: 0,
+    };
+    // SAFETY: the pointer is valid during the call.
+    unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) };
+    size
+}
+
 /// The last piece is empty.
-fn read_input(is_wanted: bool) -> mpsc::Receiver<Vec<u8>> {
+pub fn read_input(is_wanted: bool) -> mpsc::Receiver<Vec<u8>> {
     let (pieces, input) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut bytes = vec![0; PIECE_BYTES_MAX];
@@ -187,7 +191,7 @@ fn failed(error: impl std::fmt::Display) -> Error {
 }
 
 impl RawMode {
-    fn enter() -> nix::Result<RawMode> {
+    pub fn enter() -> nix::Result<RawMode> {
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
         cfmakeraw(&mut raw);

@@ -1,29 +1,52 @@
 //! `bonfire queue`: who runs on which GPU, who waits and why, and the GPU hours of each user.
 
-use bonfire_client::{ErrorKind, documents, text};
-use bonfire_domain::view::{QueueDocument, WaitingEntry};
+use bonfire_client::{Error, ErrorKind, documents, text};
+use bonfire_domain::spec::Millis;
+use bonfire_domain::view::{QueueDocument, RunningEntry, WaitingEntry};
+use serde::de::DeserializeOwned;
 
-use crate::args::{ByUser, Global};
+use crate::args::{Global, Queue};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::print_result;
 use crate::output::table::{self, Left, Right};
 
-pub async fn run(global: &Global, args: &ByUser) -> Outcome {
+pub async fn run(global: &Global, args: &Queue) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let found = documents::get::<QueueDocument>(&link.fleet, "/v1/queue").await;
-    let mut queue = found.map_err(|failure| match failure.kind {
-        ErrorKind::NotFound => failure.hint("upgrade the coordinator"),
-        _ => failure,
-    })?;
-    if let Some(user) = &args.user {
+    if let Some(period) = &args.period {
+        return super::hours::show(&link, period, args).await;
+    }
+    let mut queue: QueueDocument = read(&link, "/v1/queue").await?;
+    if let Some(user) = &args.by.user {
         queue.retain_user(user);
     }
     print_result(&queue, || describe(&queue))
 }
 
+/// Reads a document that older coordinators lack.
+pub(super) async fn read<T: DeserializeOwned>(link: &Link, path: &str) -> Result<T, Error> {
+    documents::get(&link.fleet, path)
+        .await
+        .map_err(|failure| match failure.kind {
+            ErrorKind::NotFound => failure.hint("upgrade the coordinator"),
+            _ => failure,
+        })
+}
+
+/// A dash stands for the fleet's own token.
+pub(super) fn user(owner: &Option<String>) -> String {
+    owner.clone().unwrap_or_else(|| "-".to_owned())
+}
+
+/// Such as `12 min / 4h`, with the time limit.
+pub(super) fn time(entry: &RunningEntry) -> String {
+    let limit = entry
+        .limit_seconds
+        .map(|seconds| format!(" / {}", Millis((seconds * 1e3) as u64)));
+    text::seconds(entry.seconds) + &limit.unwrap_or_default()
+}
+
 fn describe(queue: &QueueDocument) -> String {
-    let user = |owner: &Option<String>| owner.clone().unwrap_or_else(|| "-".to_owned());
     let mut parts = vec![match queue.gpus {
         0 => "no GPUs\n".to_owned(),
         all => format!(
@@ -42,9 +65,12 @@ fn describe(queue: &QueueDocument) -> String {
                 ("user", Left, &|one| user(&one.owner)),
                 ("gpus", Right, &|one| one.gpus.to_string()),
                 ("priority", Right, &|one| one.priority.to_string()),
-                ("time", Right, &|one| text::seconds(one.seconds)),
+                ("time", Right, &time),
                 ("worker", Left, &|one| one.worker.clone()),
                 ("devices", Left, &|one| one.devices.join(" ")),
+                ("progress", Left, &|one| {
+                    one.progress.clone().unwrap_or_default()
+                }),
             ],
         )
     });

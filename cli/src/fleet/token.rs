@@ -5,7 +5,7 @@ use std::path::Path;
 use bonfire_client::documents::now;
 use bonfire_client::{Error, text};
 use bonfire_coordinator::{
-    NamedToken, Role, TokensError, create_limited_token, is_silent_member, list_tokens,
+    NamedToken, Role, TokensError, create_limited_token, edit_token, is_silent_member, list_tokens,
     revoke_token, rotate_token,
 };
 use bonfire_domain::WallMs;
@@ -50,6 +50,13 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
                         .hint("use --role submitter or --role user"),
                 );
             }
+            if let Some(account) = account
+                && matches!(nix::unistd::User::from_name(account), Ok(None))
+            {
+                warn_always(&format!(
+                    "this machine has no account {account}: the token's programs fail unless the workers have that account"
+                ));
+            }
             let limits = UserLimits {
                 priority_max: max_priority.unwrap_or(0),
                 gpus_max: *max_gpus,
@@ -65,6 +72,20 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
                 note("the token is only shown now");
             }
             Ok(Exit::Done)
+        }
+        TokenCommand::Edit {
+            name,
+            max_priority,
+            max_gpus,
+        } => {
+            let edited = edit_token(&data, name, now(), |limits| {
+                limits.priority_max = max_priority.unwrap_or(limits.priority_max);
+                limits.gpus_max = max_gpus.map_or(limits.gpus_max, |limit| limit.0);
+            });
+            let token = edited.map_err(token_failure)?;
+            print_result(&json!({ "name": name, "limits": token.limits }), || {
+                format!("{name}: {}", role(&token))
+            })
         }
         TokenCommand::List => {
             let tokens = list_tokens(&data).map_err(token_failure)?;
@@ -153,7 +174,9 @@ fn token_failure(error: TokensError) -> Error {
         TokensError::NoFleet(_) => Error::not_found(text)
             .hint("run this on the coordinator's machine, with its --data DIR"),
         TokensError::Unknown(_) => Error::not_found(text).hint_command("see bonfire token list"),
-        TokensError::Taken(_) | TokensError::Name(_) => Error::invalid(text),
+        TokensError::Taken(_) | TokensError::Name(_) | TokensError::NoLimits(_) => {
+            Error::invalid(text)
+        }
         TokensError::Full | TokensError::Io { .. } => Error::failed(text),
     }
 }

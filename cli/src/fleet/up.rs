@@ -219,6 +219,12 @@ pub async fn worker(global: &Global, args: &Worker) -> Outcome {
     let mut config = worker_config(global, args)?;
     config.detect_job().await;
     note(&format!("worker for {}", config.coordinators.join(", ")));
+    if config.programs && !config.accounts && nix::unistd::geteuid().is_root() && !is_in_container()
+    {
+        crate::output::warn_always(
+            "this worker runs everybody's programs as root: start it as another user, or with --accounts or --no-programs",
+        );
+    }
     let shutdown = CancellationToken::new();
     let mut has_own_folder = args.config.is_some();
     let is_temporary = args.idle.is_some() && global.data.is_none() && !has_own_folder;
@@ -319,6 +325,18 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
         config.name.clone_from(&args.name);
     }
     Ok(config)
+}
+
+/// By the marks of Docker, Podman, Apptainer, systemd and Kubernetes.
+fn is_in_container() -> bool {
+    let files = [
+        "/.dockerenv",
+        "/run/.containerenv",
+        "/.singularity.d",
+        "/run/systemd/container",
+    ];
+    files.iter().any(|file| std::path::Path::new(file).exists())
+        || std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
 }
 
 /// Refuses a token that the programs of other accounts could read.

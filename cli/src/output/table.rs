@@ -34,11 +34,22 @@ pub type Column<'a, T> = (&'a str, CellAlignment, &'a dyn Fn(&T) -> String);
 
 /// A [`table`] that is described by its columns.
 pub fn of<'r, T: 'r>(rows: impl IntoIterator<Item = &'r T>, columns: &[Column<'_, T>]) -> String {
+    within(WIDTH, rows, columns)
+}
+
+/// Like [`of`], for a screen of this width.
+pub fn within<'r, T: 'r>(
+    width: u16,
+    rows: impl IntoIterator<Item = &'r T>,
+    columns: &[Column<'_, T>],
+) -> String {
     let header: Vec<&str> = columns.iter().map(|(title, ..)| *title).collect();
     let right = (0..columns.len()).filter(|column| columns[*column].1 == Right);
     let row = |row: &T| columns.iter().map(|(.., text)| text(row)).collect();
     let right: Vec<usize> = right.collect();
-    table(&header, &right, rows.into_iter().map(row))
+    let mut table = LongTable::new(&header, &right);
+    table.width = width;
+    table.next(rows.into_iter().map(row))
 }
 
 /// A [`table`] that is printed while its rows are read. Columns become wider if later rows need it.
@@ -46,6 +57,7 @@ pub struct LongTable<'a> {
     header: &'a [&'a str],
     right: &'a [usize],
     widths: Vec<usize>,
+    width: u16,
 }
 
 impl<'a> LongTable<'a> {
@@ -54,6 +66,7 @@ impl<'a> LongTable<'a> {
             header,
             right,
             widths: Vec::new(),
+            width: WIDTH,
         }
     }
 
@@ -69,7 +82,7 @@ impl<'a> LongTable<'a> {
             self.header.iter().map(|h| (*h).to_owned()).collect()
         };
         rows.insert(0, first);
-        self.widths = fit_widths(&rows);
+        self.widths = fit_widths(&rows, self.width);
         let mut table = Table::new();
         table
             .load_preset(presets::NOTHING)
@@ -95,7 +108,7 @@ impl<'a> LongTable<'a> {
 }
 
 /// The width of each column. The widest ones are reduced until the table fits.
-fn fit_widths(rows: &[Vec<String>]) -> Vec<usize> {
+fn fit_widths(rows: &[Vec<String>], total: u16) -> Vec<usize> {
     let columns = rows.first().map_or(0, Vec::len);
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
@@ -103,7 +116,7 @@ fn fit_widths(rows: &[Vec<String>]) -> Vec<usize> {
     };
     let mut widths: Vec<usize> = (0..columns).map(width).collect();
     // There is a space on both sides of each column.
-    let room = usize::from(WIDTH).saturating_sub(2 * columns);
+    let room = usize::from(total).saturating_sub(2 * columns);
     while let Some(over) = widths
         .iter()
         .sum::<usize>()

@@ -363,9 +363,14 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     {
         let list = format!("bonfire trial artifact list {trial}{flags}");
         commands.push(("list the outputs", list));
+        let source = if best.is_none() && document.trials.len() > 1 {
+            name
+        } else {
+            trial
+        };
         let get = format!(
-            "bonfire trial artifact get {trial} . {}{flags}",
-            trial.replace('/', "-")
+            "bonfire trial artifact get {source} . {}{flags}",
+            source.replace('/', "-")
         );
         commands.push(("get the outputs", get));
     }

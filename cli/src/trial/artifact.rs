@@ -5,9 +5,9 @@ use std::path::Path;
 use bonfire_client::sweep::own;
 use bonfire_client::{Error, cannot_write, documents, text};
 use bonfire_domain::Digest;
-use bonfire_domain::cluster::check_artifact_name;
+use bonfire_domain::cluster::{check_artifact_name, list_names};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::view::ArtifactDocument;
+use bonfire_domain::view::{ArtifactDocument, SweepDocument, TrialDocument, TrialStatus};
 use bonfire_proto::wire::AddArtifact;
 use bonfire_store::AtomicFile;
 use serde_json::json;
@@ -16,7 +16,7 @@ use crate::args::{AddFile, ArtifactCommand, GetFile, Global};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::table::{self, Left, Right};
-use crate::output::{note, print_result};
+use crate::output::{note, print_result, warn_always};
 
 pub async fn run(global: &Global, command: &ArtifactCommand) -> Outcome {
     match command {
@@ -105,7 +105,15 @@ pub fn rows(artifacts: &[ArtifactDocument]) -> String {
 
 async fn get(global: &Global, args: &GetFile) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let document = documents::trial(&link.fleet, &args.trial).await?;
+    let document = match documents::trial(&link.fleet, &args.trial).await {
+        Err(failure) if !args.trial.contains('/') => {
+            let sweep = documents::sweep(&link.fleet, &args.trial)
+                .await
+                .map_err(|_| failure)?;
+            return get_all(&link, &sweep, args).await;
+        }
+        document => document?,
+    };
     // Times have one format, so they compare as text.
     let last_start = document.attempt_history.last().map(|last| &last.started);
     let warn_if_earlier = |artifact: &ArtifactDocument| {
@@ -146,19 +154,86 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
             .hint(format!("bonfire trial artifact get {} . FOLDER", row.trial)));
     }
     for (path, artifact) in &found {
-        check_artifact_name(path)
-            .map_err(|problem| Error::failed(format!("{path:?} cannot be written: {problem}")))?;
-        let path = to.join(path);
-        let folder = path.parent().unwrap_or(&to);
-        std::fs::create_dir_all(folder).map_err(cannot_write(folder))?;
         warn_if_earlier(artifact);
-        download(&link, artifact, &path).await?;
+        download_below(&link, artifact, &to, path).await?;
     }
     let bytes: u64 = found.iter().map(|(_, artifact)| artifact.bytes).sum();
     let files: Vec<&str> = found.iter().map(|(path, _)| *path).collect();
     let document = json!({ "name": name, "bytes": bytes, "file": file, "files": files });
     let count = text::count(files.len() as u64, "file");
     print_result(&document, || format!("{count} written to {file}"))
+}
+
+/// Writes the artifacts of each trial into a subfolder with the trial's number.
+async fn get_all(link: &Link, sweep: &SweepDocument, args: &GetFile) -> Outcome {
+    let name = args.name.trim_start_matches("./").trim_end_matches('/');
+    let to = args.file.clone().unwrap_or_else(|| (&sweep.sweep).into());
+    let mut files = Vec::new();
+    let mut bytes = 0;
+    let mut incomplete = Vec::new();
+    let mut transfer = link.reporter.transfer("fetching outputs", "trials");
+    for (done, row) in (1..).zip(&sweep.trials) {
+        let TrialDocument {
+            row, mut artifacts, ..
+        } = documents::trial(&link.fleet, &row.trial).await?;
+        artifacts.retain(|one| one.name == name || below(name, &one.name).is_some());
+        for artifact in &artifacts {
+            download_below(
+                link,
+                artifact,
+                &to.join(row.number.to_string()),
+                &artifact.name,
+            )
+            .await?;
+            files.push(format!("{}/{}", row.number, artifact.name));
+            bytes += artifact.bytes;
+        }
+        if artifacts.is_empty() || row.state != TrialStatus::Completed || !row.not_kept.is_empty() {
+            incomplete.push(row.trial);
+        }
+        transfer.update(done, Some(sweep.trials.len() as u64));
+    }
+    drop(transfer);
+    if files.is_empty() {
+        return Err(Error::not_found(format!(
+            "no trial of {} has an artifact {}",
+            sweep.sweep, args.name
+        )));
+    }
+    if !incomplete.is_empty() {
+        warn_always(&format!(
+            "these trials have not completed, or lack files: {}; see bonfire trial show",
+            list_names(&incomplete)
+        ));
+    }
+    if sweep.state.is_open() {
+        warn_always(&format!(
+            "{} has not ended, so more files may come",
+            sweep.sweep
+        ));
+    }
+    let file = to.display().to_string();
+    let document = json!({ "name": name, "bytes": bytes, "file": file, "files": files, "incomplete": incomplete });
+    print_result(&document, || {
+        format!(
+            "{} written to {file}, with a folder for each trial",
+            text::count(files.len() as u64, "file")
+        )
+    })
+}
+
+async fn download_below(
+    link: &Link,
+    artifact: &ArtifactDocument,
+    to: &Path,
+    path: &str,
+) -> Result<(), Error> {
+    check_artifact_name(path)
+        .map_err(|problem| Error::failed(format!("{path:?} cannot be written: {problem}")))?;
+    let path = to.join(path);
+    let folder = path.parent().unwrap_or(to);
+    std::fs::create_dir_all(folder).map_err(cannot_write(folder))?;
+    download(link, artifact, &path).await
 }
 
 /// The path of an artifact within a folder, if it is there.

@@ -63,7 +63,7 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
         ("value", text::optional(row.value)),
         match row.steps {
             Some(steps) => ("steps", steps.to_string()),
-            // The state does not know how far a program without an objective has come.
+            // The program may not report its epochs.
             None if row.epochs == 0 && document.command.is_some() => ("epochs", String::new()),
             None => ("epochs", row.epochs.to_string()),
         },
@@ -76,6 +76,12 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
                 .map_or_else(String::new, |d| d.chars().take(12).collect()),
         ),
     ];
+    facts.extend(
+        document
+            .outline()
+            .time_limit
+            .map(|limit| ("time limit", limit.to_owned())),
+    );
     let positive = document.outline().positive;
     facts.extend(positive.map(|class| ("positive class", text::visible(class))));
     if let Some(command) = &document.command {

@@ -54,6 +54,9 @@ pub struct NamedToken {
     /// The Unix account under which its programs run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
+    /// When its limits were last changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    edited: Option<WallMs>,
     /// Digest of the secret.
     digest: Digest,
     /// When it was created.
@@ -79,10 +82,16 @@ impl NamedToken {
     }
 
     /// Of two tokens with the same name, the one with the higher value counts: it was changed last. Coordinators of older versions pass
-    /// tokens on without `expires` or `account`; such a copy counts less.
-    fn last_change(&self) -> (WallMs, Digest, Option<WallMs>, bool) {
+    /// tokens on without `expires` or `account`; such a copy counts less. An edit counts last, so it never undoes a revocation.
+    fn last_change(&self) -> (WallMs, Digest, Option<WallMs>, bool, Option<WallMs>) {
         let time = self.revoked.unwrap_or(self.created);
-        (time, self.digest, self.expires, self.account.is_some())
+        (
+            time,
+            self.digest,
+            self.expires,
+            self.account.is_some(),
+            self.edited,
+        )
     }
 
     /// The time for a new change. It is later than the last change, even if a coordinator whose clock is ahead has made that.
@@ -100,6 +109,8 @@ pub enum TokensError {
     Taken(String),
     #[error("there is no token named {0}")]
     Unknown(String),
+    #[error("{0} is no submitter, and only a submitter has a highest priority and a limit of GPUs")]
+    NoLimits(String),
     #[error(
         "{0:?} is not a valid name for a token: use 1 to {NAME_BYTES_MAX} letters, digits and -_.@"
     )]
@@ -238,6 +249,7 @@ pub fn create_limited_token(
         created: now,
         expires,
         revoked: None,
+        edited: None,
         has_joined: false,
         is_inherited: false,
     };
@@ -265,13 +277,43 @@ pub fn create_limited_token(
 /// # Errors
 /// No token has this name, or the file cannot be written.
 pub fn revoke_token(data: &Path, name: &str, now: WallMs) -> Result<(), TokensError> {
-    check_is_fleet(data)?;
-    change(data, |tokens| {
-        let mut listed = tokens.iter_mut().filter(|token| token.revoked.is_none());
-        let token = listed.find(|token| token.name == name);
-        let token = token.ok_or_else(|| TokensError::Unknown(name.to_owned()))?;
+    change_one(data, name, |token| {
         token.revoked = Some(token.next_change(now));
         Ok(())
+    })
+}
+
+/// Changes the limits of a submitter. Its secret stays valid.
+///
+/// # Errors
+/// No submitter has this name, or the file cannot be written.
+pub fn edit_token(
+    data: &Path,
+    name: &str,
+    now: WallMs,
+    edit: impl FnOnce(&mut UserLimits),
+) -> Result<NamedToken, TokensError> {
+    change_one(data, name, |token| {
+        if token.role != Role::Submitter {
+            return Err(TokensError::NoLimits(name.to_owned()));
+        }
+        edit(token.limits.get_or_insert_default());
+        token.edited = token.edited.map(|last| WallMs(last.0 + 1)).max(Some(now));
+        Ok(token.clone())
+    })
+}
+
+fn change_one<T>(
+    data: &Path,
+    name: &str,
+    edit: impl FnOnce(&mut NamedToken) -> Result<T, TokensError>,
+) -> Result<T, TokensError> {
+    check_is_fleet(data)?;
+    change(data, |tokens| {
+        let token = tokens
+            .iter_mut()
+            .find(|token| token.name == name && token.revoked.is_none());
+        edit(token.ok_or_else(|| TokensError::Unknown(name.to_owned()))?)
     })
 }
 

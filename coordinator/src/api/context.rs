@@ -11,6 +11,7 @@ use bonfire_domain::cluster::{SweepState, TrialState};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::leader;
 use bonfire_domain::restore::RestoreMark;
+use bonfire_domain::view::machines;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::tokens::Tokens;
@@ -187,6 +188,10 @@ impl Context {
                 trials: TrialState::ALL.map(trials_in).to_vec(),
                 sweeps_waiting: cluster.sweeps().filter(|sweep| sweep.is_waiting()).count(),
                 gpus: cluster.gpus_by_user(view.time.wall),
+                machines: view
+                    .leader
+                    .map(|leader| machines(cluster, leader, view.time.now))
+                    .unwrap_or_default(),
                 ready,
                 store_failing,
                 store_failures,

@@ -17,6 +17,7 @@
 //! | `/v1/checkpoints/NAME/17@1200` | a checkpoint; without `@STEP` the latest, with `?best` the best |
 //! | `/v1/datasets`, `/v1/datasets/NAME[@VERSION]` | datasets; also `/manifest`, `/sweeps`, and `/usable` for the name under which the caller may add one |
 //! | `/v1/fleet`, `/v1/queue` | nodes and workers; what runs and waits, and GPU hours |
+//! | `/v1/fleet/machines`, `/v1/queue/hours?period=P` | each GPU with its owner and load; the GPU hours of a period |
 //!
 //! `NAME` is a selector: a name, a unique prefix, or `last`. With `?own`, `last` never means the sweep of a colleague.
 
@@ -104,6 +105,8 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
     match request {
         Request::Fleet => fleet(context).await,
         Request::Queue => queue::queue(context).await,
+        Request::Machines => queue::machines(context).await,
+        Request::Hours { period } => queue::hours(context, &period).await,
         Request::UsableName(name) => {
             let json = encode(&usable_name(context, name).await?)?;
             Ok(Document { json, revision: 0 })
@@ -260,6 +263,8 @@ fn create_from_state(
         | Request::SweepSystem(_)
         | Request::UsableName(_)
         | Request::Queue
+        | Request::Machines
+        | Request::Hours { .. }
         | Request::Fleet => Err(DocumentError::Failed(
             "this document needs more than the replicated state".to_owned(),
         )),

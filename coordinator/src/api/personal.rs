@@ -5,11 +5,14 @@ use bonfire_domain::change::ChangeStep;
 use bonfire_domain::cluster::SweepState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::id::SweepId;
-use bonfire_domain::spec::{Problem, Program, Spec};
+use bonfire_domain::spec::{Millis, Problem, Program, Spec};
 
 use super::commands::CommandError;
 use super::context::Context;
 use crate::access::caller::user;
+
+/// These keys say when and for how long a sweep runs, and nothing about what it runs.
+const SCHEDULING_KEYS: [&str; 2] = ["resources.priority", "limits.time"];
 
 /// Gives a new program the account of the caller, whatever the client has written.
 pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), CommandError> {
@@ -18,6 +21,19 @@ pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), C
     };
 
     program.account = account(context);
+    let idle_seconds = context
+        .limits
+        .interactive_idle_seconds
+        .filter(|_| program.console && spec.resources.gpu > 0.0);
+    program.idle_limit = idle_seconds.map(|seconds| Millis(u64::from(seconds.get()) * 1_000));
+    // The clock of a laptop may be further from that of the file server than this clock is.
+    if let Some(submitted) = program
+        .here
+        .as_mut()
+        .and_then(|here| here.submitted.as_mut())
+    {
+        *submitted = context.clock.wall();
+    }
     if program.account.is_some() && program.image.is_some() {
         return refuse(
             "image",
@@ -92,6 +108,13 @@ pub(crate) async fn check_steps(
     else {
         return Ok(());
     };
+    if let [ChangeStep::Edit(settings)] = steps
+        && settings
+            .iter()
+            .all(|(key, _)| SCHEDULING_KEYS.contains(&key.as_str()))
+    {
+        return Ok(());
+    }
     // Whoever has paused a sweep may take that back. To resume a failed sweep is to retry it.
     let is_paused = context.app.read_local(move |view| {
         view.cluster

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bonfire_domain::cluster::{Revision, SweepState};
+use bonfire_domain::cluster::{Revision, Sweep, SweepState, TrialState};
 use bonfire_domain::spec::Notify;
 use bonfire_domain::{SweepId, view};
 use bonfire_proto::backoff::Pauses;
@@ -139,7 +139,10 @@ fn compare(view: &View<'_>, seen: Option<Revision>, previous: &SweepStatuses) ->
         if seen.is_some() {
             for event in events(previous.get(&sweep.id), &status).filter(|e| notify.tells(e)) {
                 let row = view::sweep_row(sweep, view.time.wall);
-                messages.push((sweep.id, (notify.clone(), body(event, &row))));
+                messages.push((
+                    sweep.id,
+                    (notify.clone(), body(event, &row, last_error(sweep))),
+                ));
             }
         }
         statuses.push((id, Some(status)));
@@ -169,8 +172,11 @@ fn events(
 }
 
 /// The content of a notification.
-fn body(event: &str, row: &view::SweepRow) -> Value {
+fn body(event: &str, row: &view::SweepRow, error: Option<String>) -> Value {
     json!({
+        "text": summary(event, row, error.as_deref()),
+        "owner": row.owner,
+        "error": error,
         "event": event,
         "sweep": row.sweep,
         "state": row.state,
@@ -183,6 +189,42 @@ fn body(event: &str, row: &view::SweepRow) -> Value {
     })
 }
 
+/// Why the newest failed trial of an ended sweep has failed.
+fn last_error(sweep: &Sweep) -> Option<String> {
+    if !sweep.state.is_terminal() || sweep.count(TrialState::Failed) == 0 {
+        return None;
+    }
+    let trials = sweep.trials();
+    let failed = trials
+        .iter()
+        .rfind(|trial| trial.state == TrialState::Failed)?;
+    let why = failed.why()?;
+    Some(format!(
+        "{}: {}",
+        sweep.label_of(failed.number),
+        why.lines().next()?
+    ))
+}
+
+/// The message for a chat.
+fn summary(event: &str, row: &view::SweepRow, error: Option<&str>) -> String {
+    let mut text = row.sweep.clone();
+    text.extend(row.owner.iter().map(|owner| format!(" of {owner}")));
+    text += &match event {
+        "best" => " has a new best trial".to_owned(),
+        "failed" => " has failed".to_owned(),
+        _ => format!(" has ended as {}", row.state),
+    };
+    text.extend(row.reason.iter().map(|reason| format!(" ({reason})")));
+    text.extend(
+        row.best
+            .iter()
+            .map(|best| format!("\n{}: {} {}", best.trial, row.objective.metric, best.value)),
+    );
+    text.extend(error.map(|error| format!("\n{error}")));
+    text
+}
+
 /// The signature of a notification: HMAC-SHA256 in hexadecimal digits.
 fn sign(key: &str, body: &[u8]) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
@@ -191,7 +233,14 @@ fn sign(key: &str, body: &[u8]) -> String {
 }
 
 /// Sends a notification. Tries again if that fails.
-pub(crate) async fn send(http: Client, notify: Notify, body: Value) {
+pub(crate) async fn send(http: Client, notify: Notify, mut body: Value) {
+    // Slack reads `<!channel>` and `<URL|words>` as markup, and the text may quote what a program has printed.
+    if let Some(Value::String(text)) = body.get_mut("text") {
+        *text = text
+            .replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;");
+    }
     let bytes = Bytes::from(body.to_string());
     let mut signature = None;
     if !notify.secret.is_empty() {

@@ -1,9 +1,12 @@
 //! Counters and gauges for Prometheus. Labels only have few different values.
 
+mod gpus;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bonfire_domain::cluster::UserGpus;
+use bonfire_domain::view::MachineDocument;
 use bonfire_proto::prometheus::escape_label;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -11,6 +14,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
+
+use self::gpus::GpuGauges;
 
 /// The counters and gauges, which all parts of the coordinator update.
 #[derive(Debug)]
@@ -42,6 +47,7 @@ pub(crate) struct Metrics {
     sweeps_waiting: Gauge<i64>,
     gpus_used: Family<UserLabel, Gauge<f64, AtomicU64>>,
     gpu_hours: Family<UserLabel, Counter<f64, AtomicU64>>,
+    gpus: GpuGauges,
     ready: Gauge<i64>,
     store_failing: Gauge<i64>,
     store_failures: Counter,
@@ -103,6 +109,7 @@ pub(crate) struct Levels {
     pub(crate) trials: Vec<(&'static str, u64)>,
     pub(crate) sweeps_waiting: usize,
     pub(crate) gpus: BTreeMap<Option<String>, UserGpus>,
+    pub(crate) machines: Vec<MachineDocument>,
     pub(crate) ready: bool,
     pub(crate) store_failing: bool,
     pub(crate) store_failures: u64,
@@ -203,6 +210,7 @@ impl Metrics {
                 "gpu_hours",
                 "Hours for which the trials of a user have had a GPU",
             ),
+            gpus: GpuGauges::new(to),
             drift: add(
                 to,
                 "model_drift",
@@ -258,6 +266,7 @@ impl Metrics {
             let hours = self.gpu_hours.get_or_create(&user);
             hours.inner().store(gpus.hours.to_bits(), Ordering::Relaxed);
         }
+        self.gpus.set(&levels.machines);
         self.ready.set(i64::from(levels.ready));
         self.store_failing.set(i64::from(levels.store_failing));
         let store_failures = self.store_failures.inner();

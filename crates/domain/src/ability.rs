@@ -112,6 +112,11 @@ const KNOWN: &[Ability] = &[
         },
         lack: "run a command in place or under an account: upgrade them",
     },
+    Ability {
+        name: "parameters-in-patterns",
+        is_needed: Spec::has_parameters_in_patterns,
+        lack: "fill parameters into checkpoint.files or keep: upgrade them, or use {trial}",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 

@@ -20,13 +20,7 @@ pub fn command_of(
     resume: Option<&Path>,
 ) -> Vec<String> {
     let names = parameter_names(spec);
-    let mut values = parameters.clone();
-    for value in values
-        .values_mut()
-        .filter(|value| program.dots_exponents && !matches!(value, Value::Text(_) | Value::Bool(_)))
-    {
-        *value = Value::Text(json_for_yaml(&value_json(value)));
-    }
+    let mut values = spelled(program, parameters);
     let provided = [
         (SEED, Some(spec.program_seed(parameters))),
         (EPOCHS, Some(Value::Int(spec.train.epochs.into()))),
@@ -49,6 +43,30 @@ pub fn command_of(
         command.drain(nodes);
     }
     command
+}
+
+/// Gives a program in place the name of its trial, and fills the parameters into its patterns as into its command.
+pub fn name_folders(program: &mut Program, label: &str, parameters: &Assignment) {
+    if program.here.is_none() {
+        return;
+    }
+    program.name_trial(label);
+    for (name, value) in spelled(program, parameters) {
+        for pattern in program.patterns_mut() {
+            *pattern = pattern.replace(&format!("{{{name}}}"), &text_of(&value));
+        }
+    }
+}
+
+fn spelled(program: &Program, parameters: &Assignment) -> Assignment {
+    let mut values = parameters.clone();
+    for value in values
+        .values_mut()
+        .filter(|value| program.dots_exponents && !matches!(value, Value::Text(_) | Value::Bool(_)))
+    {
+        *value = Value::Text(json_for_yaml(&value_json(value)));
+    }
+    values
 }
 
 /// `names`: all parameters of the search. `values`: those that this trial has, and the other placeholders.

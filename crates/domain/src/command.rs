@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bonfire_search::Assignment;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::{MeasuredLoad, Progress};
 use crate::dataset::BlobRef;
 use crate::fault::AttemptEnd;
 use crate::hold::Closure;
@@ -313,6 +314,13 @@ pub enum Command {
         worker: WorkerId,
         at: WallMs,
     },
+    /// Adds loads that the leader has measured to the GPU hours of their days, and reads the meters of all workers.
+    RecordGpuLoads {
+        loads: Vec<MeasuredLoad>,
+        at: WallMs,
+    },
+    /// How far jobs have come that have reported no objective.
+    RecordProgress(Vec<(AttemptId, Progress)>),
 }
 
 /// A trial that has the parameters of another one, and a new seed.

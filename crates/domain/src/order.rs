@@ -247,6 +247,11 @@ pub enum WorkerEvent {
         id: AttemptId,
         packages: Vec<String>,
     },
+    /// What a program in place starts with.
+    SawFiles {
+        id: AttemptId,
+        seen: crate::cluster::SeenFiles,
+    },
 }
 
 impl WorkerEvent {
@@ -264,6 +269,7 @@ impl WorkerEvent {
             | WorkerEvent::Warned { id, .. }
             | WorkerEvent::CountsEpochs { id, .. }
             | WorkerEvent::Imported { id, .. }
+            | WorkerEvent::SawFiles { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => Some(*id),
             WorkerEvent::Prepared { .. } => None,
         }
@@ -387,6 +393,13 @@ pub struct GpuLoad {
     pub load_percent: u32,
     pub memory_used_bytes: u64,
     pub memory_bytes: u64,
+}
+
+impl GpuLoad {
+    /// A display or a monitoring tool causes a load of about one percent.
+    pub fn is_idle(&self) -> bool {
+        self.load_percent <= 1
+    }
 }
 
 /// A member of an attempt that is ready to start.

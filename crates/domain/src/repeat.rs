@@ -18,8 +18,11 @@ const NAME_MAX: usize = 64;
 pub fn obstacle(sweep: &Sweep, trial: &Trial, is_hidden: bool) -> Option<String> {
     let spec = &sweep.spec;
     let program = sweep.spec.program.as_deref();
-    let why = if program.is_some_and(|program| program.here.is_some()) {
-        "ran in place, so its files are not stored: run its command again in that folder"
+    let why = if let Some(here) = program.and_then(|program| program.here.as_ref()) {
+        &format!(
+            "ran in place, so its files are not stored: run its command again in {}",
+            here.folder
+        )
     } else if program.is_some_and(|program| program.console) {
         "was interactive, and its input is not stored: start a new job"
     } else if is_hidden {

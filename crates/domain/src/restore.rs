@@ -59,6 +59,7 @@ impl RestoreMark {
             | WorkerEvent::Withdrawn { id, .. }
             | WorkerEvent::CountsEpochs { id, .. }
             | WorkerEvent::Imported { id, .. }
+            | WorkerEvent::SawFiles { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => id,
             // Its key is a digest, which means the same in every fleet.
             WorkerEvent::Prepared { .. } => return,

@@ -34,6 +34,8 @@ pub const GPU_IN_PERCENT: &str = "resources.gpu between quarters";
 /// Those that bonfire adds, and that a user could not remove. They refuse no sweep, but an older coordinator stops at them.
 const RUNS_ONCE: &str = "a job without retries";
 const DEFAULT_TIME: &str = "the fleet's default of limits.time";
+const IDLE_LIMIT: &str = "the fleet's limit for idle interactive jobs";
+pub const SEEN_BY_CLIENT: &str = "the hashes and limits of a job in place";
 /// Version 0.4.0 knows more settings than it names. It always names this one, and earlier versions never do.
 const NAMED_SINCE_0_4: &str = "parameter_file";
 const RUST_PROGRAMS: &str = "build, train.virtual_shards or checkpoint.every of a command";
@@ -162,6 +164,20 @@ const KNOWN: &[Setting] = &[
             })
         },
     },
+    Setting {
+        name: SEEN_BY_CLIENT,
+        since: Release::V0_5,
+        is_used: |spec| {
+            program_has(spec, |program| {
+                program.here.iter().any(|here| here.submitted.is_some())
+            })
+        },
+    },
+    Setting {
+        name: IDLE_LIMIT,
+        since: Release::V0_5,
+        is_used: |spec| program_has(spec, |program| program.idle_limit.is_some()),
+    },
 ];
 
 fn program_has(spec: &Spec, is_set: fn(&Program) -> bool) -> bool {
@@ -183,7 +199,8 @@ pub fn needs_check(spec: &Spec) -> bool {
 
 fn chosen_in(spec: &Spec) -> impl Iterator<Item = &'static Setting> {
     KNOWN.iter().filter(|setting| {
-        ![RUNS_ONCE, DEFAULT_TIME].contains(&setting.name) && (setting.is_used)(spec)
+        ![RUNS_ONCE, DEFAULT_TIME, IDLE_LIMIT, SEEN_BY_CLIENT].contains(&setting.name)
+            && (setting.is_used)(spec)
     })
 }
 

@@ -8,7 +8,9 @@ mod external;
 mod fleet;
 mod hidden;
 mod holds;
+mod hours;
 mod loading;
+mod machines;
 mod objective;
 mod outline;
 mod pools;
@@ -21,6 +23,7 @@ mod space;
 mod status;
 mod suggestions;
 mod text;
+mod trial;
 mod warnings;
 mod weights;
 
@@ -30,8 +33,8 @@ use bonfire_search::{Goal, RungPlan};
 use serde::{Deserialize, Serialize};
 
 use crate::classes::uses_positive;
-use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, Trial, TrialState};
-use crate::id::{Digest, SweepId, TrialId, WallMs};
+use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, TrialState};
+use crate::id::{Digest, SweepId, WallMs};
 use crate::origin::Origin;
 use crate::spec::{Objective, TrialValue};
 
@@ -47,7 +50,9 @@ pub use fleet::{
 };
 pub use hidden::{hide_env, hide_env_of_model, without_env, without_shell};
 pub use holds::{HoldDocument, HoldKey, UnsavedDocument, notable_holds};
+pub use hours::{HoursDocument, UserHours, hours, parse_period};
 pub use loading::LoadingDocument;
+pub use machines::{GpuCell, GpuState, JobOnMachine, MachineDocument, machines};
 pub use objective::ObjectiveDocument;
 pub use outline::SpecOutline;
 pub use pools::{JobDocument, PoolDocument};
@@ -66,6 +71,7 @@ pub use suggestions::{
     NeighbourDocument, SUGGESTIONS_MAX, SuggestionDocument, SuggestionsDocument, suggestions,
 };
 pub use text::{run_id, time_of, time_text};
+pub use trial::{CheckpointDocument, TrialDocument, checkpoints, trial};
 pub use warnings::WarningDocument;
 
 /// Maximum number of running trials that are listed with a sweep.
@@ -225,47 +231,6 @@ impl SweepRow {
     pub fn count(&self, state: TrialState) -> u32 {
         self.counts.get(state.name()).copied().unwrap_or(0)
     }
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CheckpointDocument {
-    pub checkpoint: String,
-    pub trial: String,
-    pub step: u64,
-    pub epoch: u64,
-    pub value: Option<f64>,
-    pub bytes: u64,
-    pub written: String,
-    pub manifest: Option<String>,
-    pub chunks: Vec<String>,
-}
-
-/// `trial show ID -o json`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TrialDocument {
-    #[serde(flatten)]
-    pub row: TrialRow,
-    pub exact: bool,
-    pub attempt_history: Vec<AttemptDocument>,
-    pub checkpoints: Vec<CheckpointDocument>,
-    /// The spec with the trial's parameters filled in.
-    pub spec: serde_json::Value,
-    /// Whether the values in its `env`, and its `files`, are kept from this reader.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub env_hidden: bool,
-    pub dataset: Option<String>,
-    /// The program and the arguments of its last start. `$BONFIRE_RESUME` stands for the path of a checkpoint.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub command: Option<Vec<String>>,
-    /// Digest of the archive of the files that the trial's program was run with.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub files: Option<String>,
-    /// Digest of the container image of the trial's program.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
-    /// Attached files by name.
-    #[serde(default)]
-    pub artifacts: Vec<ArtifactDocument>,
 }
 
 fn objective(sweep: &Sweep, objective: &Objective) -> ObjectiveDocument {
@@ -444,51 +409,4 @@ fn running(sweep: &Sweep) -> Vec<TrialRow> {
 /// All sweeps, oldest first.
 pub fn sweeps(cluster: &Cluster, wall: WallMs) -> Vec<SweepRow> {
     cluster.sweeps().map(|s| sweep_row(s, wall)).collect()
-}
-
-/// A trial's checkpoints, oldest first.
-pub fn checkpoints(sweep: &Sweep, trial: &Trial) -> Vec<CheckpointDocument> {
-    let label = sweep.label_of(trial.number);
-    trial
-        .checkpoints
-        .iter()
-        .map(|c| CheckpointDocument {
-            checkpoint: format!("{label}@{}", c.step),
-            trial: label.clone(),
-            step: c.step,
-            epoch: c.epoch,
-            value: c.value,
-            bytes: c.blobs().map(|b| b.bytes).sum(),
-            written: time_text(c.written),
-            manifest: c.manifest.map(|m| m.digest.hex()),
-            chunks: c.chunks.iter().map(|b| b.digest.hex()).collect(),
-        })
-        .collect()
-}
-
-pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
-    let sweep = cluster.sweep(id.sweep)?;
-    let trial = sweep.trial(id.number)?;
-    let spec = sweep
-        .spec_of(&trial)
-        .with_parameters(&trial.parameters)
-        .ok();
-    let program = sweep.spec.program.as_ref();
-    let archive = program.and_then(|program| program.archive);
-    Some(TrialDocument {
-        row: trial_row(sweep, &trial),
-        exact: trial.exact,
-        env_hidden: false,
-        attempt_history: attempts::attempts(sweep, &trial),
-        checkpoints: checkpoints(sweep, &trial),
-        spec: spec.map_or(serde_json::Value::Null, |mut spec| {
-            spec.tracking.notify.url = crate::spec::hidden_address(&spec.tracking.notify.url);
-            spec.resolved()
-        }),
-        dataset: sweep.dataset.map(|d| d.hex()),
-        command: attempts::last_command(sweep, &trial),
-        files: archive.map(|archive| archive.digest.hex()),
-        image: program.and_then(|program| program.image_digest.clone()),
-        artifacts: artifacts_of(cluster, id, &BTreeMap::new()),
-    })
 }

@@ -1,15 +1,19 @@
 //! Serves the clients of a running program: the client of an interactive job, `trial exec` and `trial forward`.
 
+mod idle;
+
 use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::spec::Millis;
 use bonfire_launch::variables::{METRICS, Variables};
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::machine::process::details::open_files;
@@ -18,6 +22,7 @@ use bonfire_runtime::machine::sockets;
 use bonfire_runtime::protocol::attach::{CLIENT_AWAY_MAX, FromTrial, Open, Terminal};
 use nix::sys::signal::Signal;
 
+use self::idle::{IdleAction, IdleTimer};
 use crate::affinity::ClaimedCores;
 use crate::console::{AttachedClientConnection, CommandConsole};
 use crate::poll::READ_INTERVAL;
@@ -27,6 +32,8 @@ use crate::shells::is_shell;
 const CLIENTS_MAX: usize = 256;
 /// The time between SIGHUP and SIGKILL.
 const HANGUP_GRACE: Duration = Duration::from_secs(5);
+/// The time that the commands of an idle job have to save.
+const IDLE_GRACE: Duration = Duration::from_secs(60);
 const NOT_REPEATED: &str = "it was interrupted, and an interactive job is never repeated";
 
 /// A client that has just connected, and what the client asks for in its first frame.
@@ -42,6 +49,11 @@ pub(super) struct AttachedClients {
     /// The console of an interactive job, and the time at which the job's client was last seen.
     job: Option<(Arc<CommandConsole>, Instant)>,
     hung_up_at: Option<Instant>,
+    /// Whether any client has sent something since the last look.
+    has_input: Arc<AtomicBool>,
+    idle: Option<IdleTimer>,
+    /// When the job was told to end because it was idle.
+    idle_end: Option<Instant>,
 }
 
 impl AttachedClients {
@@ -53,6 +65,9 @@ impl AttachedClients {
             served: Vec::new(),
             job: None,
             hung_up_at: None,
+            has_input: Arc::default(),
+            idle: None,
+            idle_end: None,
         }
     }
 
@@ -63,9 +78,10 @@ impl AttachedClients {
     fn next_request(&self, trial: &Trial<'_>) -> Option<ClientRequest> {
         for socket in trial.inbox.take_clients() {
             let requests = self.request_sender.clone();
+            let has_input = Arc::clone(&self.has_input);
             // After an error, the client sees its stream end.
             let _ = Builder::new().spawn(move || {
-                AttachedClientConnection::connect(&socket)
+                AttachedClientConnection::connect(&socket, has_input)
                     .map(|request| requests.send(request).is_ok())
             });
         }
@@ -81,6 +97,14 @@ impl AttachedClients {
                     let (console, child) =
                         CommandConsole::start(command, terminal.as_ref(), client)?;
                     self.job = Some((console, Instant::now()));
+                    let limit = trial
+                        .spec
+                        .program
+                        .as_ref()
+                        .and_then(|program| program.idle_limit);
+                    self.idle = limit.map(|limit| {
+                        IdleTimer::new(Duration::from_millis(limit.0), Instant::now())
+                    });
                     return Ok(child.id());
                 }
                 Some((_, Open::Again)) => return Err(io::Error::other(NOT_REPEATED)),
@@ -112,9 +136,11 @@ impl AttachedClients {
                 client.send(&FromTrial::Refused(error.to_string()));
             }
         }
+        self.end_if_idle(target);
         let AttachedClients {
             job: Some((console, last_seen)),
             hung_up_at,
+            idle_end,
             ..
         } = self
         else {
@@ -134,8 +160,35 @@ impl AttachedClients {
                 (!has_client && !console.has_terminal()) || last_seen.elapsed() > CLIENT_AWAY_MAX
             }
         };
-        if is_over {
+        let has_saved =
+            |since: Instant| since.elapsed() > IDLE_GRACE || processes().into_iter().all(is_shell);
+        if is_over || idle_end.is_some_and(has_saved) {
             hang_up(hung_up_at, &processes());
+        }
+    }
+
+    fn end_if_idle(&mut self, target: &AttachTarget<'_>) {
+        let (Some(timer), Some((console, _)), None) = (&mut self.idle, &self.job, self.idle_end)
+        else {
+            return;
+        };
+        let is_active =
+            self.has_input.swap(false, Ordering::Relaxed) || !target.trial.inbox.are_gpus_idle();
+        match timer.step(Instant::now(), is_active) {
+            Some(IdleAction::Warn { left }) => console.tell(&format!(
+                "this job's GPUs are idle. Without input or work on a GPU, the job ends in {}",
+                Millis(left.as_millis() as u64)
+            )),
+            Some(IdleAction::End) => {
+                self.idle_end = Some(Instant::now());
+                for pid in (target.processes)()
+                    .into_iter()
+                    .filter(|pid| !is_shell(*pid))
+                {
+                    tree::send(pid, Signal::SIGTERM);
+                }
+            }
+            None => {}
         }
     }
 
@@ -153,6 +206,13 @@ impl AttachedClients {
         console.finish(status, || {
             trial.requested_end().is_some() && since.elapsed() > HANGUP_GRACE
         });
+        if let Some(timer) = self.idle.as_ref().filter(|_| self.idle_end.is_some()) {
+            let limit = Millis(timer.limit.as_millis() as u64);
+            return failed(
+                Failure::Command,
+                format!("it was ended after {limit} with idle GPUs and no input"),
+            );
+        }
         match end {
             AttemptEnd::Yielded => failed(Failure::Command, NOT_REPEATED),
             _ if self.hung_up_at.is_some() && trial.requested_end().is_none() => {
@@ -197,6 +257,15 @@ impl AttachTarget<'_> {
             .env_remove("BONFIRE_SAVES")
             .env_remove("MLFLOW_RUN_ID");
         self.cores.restrict(&mut command);
+        if let Some(here) = self
+            .trial
+            .spec
+            .program
+            .as_ref()
+            .and_then(|program| program.here.as_ref())
+        {
+            crate::here::inherit_from_shell(&mut command, here);
+        }
         let (console, mut child) = CommandConsole::start(command, terminal, client)
             .map_err(|error| io::Error::other(format!("cannot start {program:?}: {error}")))?;
         let wait = move || {
@@ -238,10 +307,10 @@ impl AttachTarget<'_> {
         let server = TcpStream::connect_timeout(&listener.local, HANGUP_GRACE)?;
         server.set_nodelay(true)?;
         client.send(&FromTrial::Ready);
-        let input = client.stream.try_clone()?;
+        let input = Arc::clone(&client);
         let to_server = server.try_clone()?;
         Builder::new().spawn(move || {
-            io::copy(&mut &input, &mut &to_server).and(to_server.shutdown(Shutdown::Write))
+            io::copy(&mut &*input, &mut &to_server).and(to_server.shutdown(Shutdown::Write))
         })?;
         Builder::new()
             .spawn(move || {

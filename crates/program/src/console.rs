@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Builder;
 
@@ -28,6 +28,8 @@ const CTRL_D: u8 = 4;
 pub(super) struct AttachedClientConnection {
     pub stream: UnixStream,
     send_lock: Mutex<()>,
+    /// Set whenever the client sends something. All clients of a trial share the flag.
+    has_input: Arc<AtomicBool>,
 }
 
 /// Relays the input and output of a command between its pseudo-terminal or pipes and the current client.
@@ -41,7 +43,10 @@ pub(super) struct CommandConsole {
 }
 
 impl AttachedClientConnection {
-    pub fn connect(socket: &BlobSocket) -> Option<(Arc<AttachedClientConnection>, Open)> {
+    pub fn connect(
+        socket: &BlobSocket,
+        has_input: Arc<AtomicBool>,
+    ) -> Option<(Arc<AttachedClientConnection>, Open)> {
         let mut stream =
             UnixStream::connect_addr(&SocketAddr::from_abstract_name(&socket.name).ok()?).ok()?;
         // Anybody can take the name of a socket that the agent has given up.
@@ -54,8 +59,9 @@ impl AttachedClientConnection {
         let client = Arc::new(AttachedClientConnection {
             stream,
             send_lock: Mutex::default(),
+            has_input,
         });
-        client.read().map(|open| (client, open))
+        client.next_frame().map(|open| (client, open))
     }
 
     /// Drops the message if the client has disconnected.
@@ -65,16 +71,25 @@ impl AttachedClientConnection {
         let _ = encode(message, &mut frame).map(|()| (&self.stream).write_all(&frame));
     }
 
-    fn read<T: DeserializeOwned>(&self) -> Option<T> {
+    fn next_frame<T: DeserializeOwned>(&self) -> Option<T> {
+        let mut input = self;
         let mut length = [0; 4];
-        (&self.stream).read_exact(&mut length).ok()?;
+        input.read_exact(&mut length).ok()?;
         let mut frame = vec![
             0;
             Some(u32::from_le_bytes(length) as usize)
                 .filter(|bytes| *bytes <= PART_BYTES_MAX)?
         ];
-        (&self.stream).read_exact(&mut frame).ok()?;
+        input.read_exact(&mut frame).ok()?;
         postcard::from_bytes(&frame).ok()
+    }
+}
+
+impl Read for &AttachedClientConnection {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = (&self.stream).read(buffer)?;
+        self.has_input.fetch_or(count > 0, Ordering::Relaxed);
+        Ok(count)
     }
 }
 
@@ -95,6 +110,9 @@ impl CommandConsole {
                 .custom_flags(libc::O_NOCTTY)
                 .open(pty::ptsname_r(&master)?)?;
             resize(&slave, terminal.rows, terminal.columns);
+            if let Some(modes) = &terminal.modes {
+                modes.apply(&slave)?;
+            }
             command
                 .env("TERM", &terminal.kind)
                 .stdin(slave.try_clone()?)
@@ -162,7 +180,7 @@ impl CommandConsole {
             let _ = earlier.stream.shutdown(Shutdown::Both);
         }
         let read = move || {
-            while let Some(message) = client.read() {
+            while let Some(message) = client.next_frame() {
                 match message {
                     ToTrial::Resize { rows, columns } => console
                         .terminal
@@ -182,6 +200,14 @@ impl CommandConsole {
             }
         };
         Builder::new().spawn(read).map(drop)
+    }
+
+    /// Shows a line of bonfire's own to the user.
+    pub fn tell(&self, text: &str) {
+        let line = FromTrial::Errors(format!("\r\nbonfire: {text}\r\n").into_bytes());
+        let client = self.client();
+        // The client may have stopped reading.
+        let _ = Builder::new().spawn(move || client.send(&line));
     }
 
     pub fn has_terminal(&self) -> bool {

@@ -5,6 +5,7 @@ mod container;
 mod environment;
 mod files;
 pub(super) mod group;
+mod in_place;
 pub(super) mod preloader;
 pub(super) mod running;
 mod rust;
@@ -315,7 +316,6 @@ impl<'a> ProgramLaunch<'a> {
         Ok((Some(watched), team))
     }
 
-    #[allow(unsafe_code)]
     fn command(&self, arguments: &[String]) -> Command {
         let mut executable = arguments.first().cloned().unwrap_or_default();
         // Uses the worker's own binary, in any location. After an upgrade, the binary's path is no longer valid.
@@ -326,14 +326,8 @@ impl<'a> ProgramLaunch<'a> {
         }
         let mut command = self.variables.command(&executable);
         command.args(arguments.iter().skip(1));
-        if let Some(mask) = self.program.here.as_ref().and_then(|here| here.umask) {
-            // SAFETY: the closure only makes a system call.
-            unsafe {
-                std::os::unix::process::CommandExt::pre_exec(&mut command, move || {
-                    libc::umask(mask);
-                    Ok(())
-                });
-            }
+        if let Some(here) = &self.program.here {
+            crate::here::inherit_from_shell(&mut command, here);
         }
         command
     }

@@ -5,6 +5,7 @@
 
 mod atomic_file;
 pub mod blobs;
+pub mod checkout;
 mod error;
 pub mod journal;
 mod lock;

@@ -31,3 +31,8 @@ pub fn set_limit(soft: u64) -> bool {
     let limits = getrlimit(Resource::RLIMIT_NOFILE);
     limits.is_ok_and(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, soft, hard).is_ok())
 }
+
+/// The soft limit with which this process was started.
+pub fn limit_at_start() -> Option<u64> {
+    original_limit().or_else(|| Some(getrlimit(Resource::RLIMIT_NOFILE).ok()?.0))
+}

@@ -16,6 +16,8 @@ use crate::pb;
 use pb::attempt_end::{self, Plain, failed};
 use pb::numbered_event::Event;
 
+const SEEN_FILES_BYTES_MAX: usize = 256 << 10;
+
 impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
     fn from((sequence, event): (u64, WorkerEvent)) -> pb::NumberedEvent {
         let event = match event {
@@ -92,6 +94,11 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 counts_from_zero: Some(from_zero),
                 ..pb::Kept::default()
             }),
+            WorkerEvent::SawFiles { id, seen } => Event::Kept(pb::Kept {
+                attempt: Some(id.into()),
+                seen_files: serde_json::to_string(&seen).unwrap_or_default(),
+                ..pb::Kept::default()
+            }),
             WorkerEvent::Imported { id, packages } => Event::Kept(pb::Kept {
                 attempt: Some(id.into()),
                 packages,
@@ -164,6 +171,12 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
             }) => WorkerEvent::CountsEpochs {
                 id: attempt_id("kept.attempt", attempt)?,
                 from_zero,
+            },
+            Event::Kept(m) if !m.seen_files.is_empty() => WorkerEvent::SawFiles {
+                id: attempt_id("kept.attempt", m.attempt)?,
+                // A refusal would hold up the worker's later events.
+                seen: serde_json::from_str(&cut(m.seen_files, SEEN_FILES_BYTES_MAX))
+                    .unwrap_or_default(),
             },
             Event::Kept(m) if !m.packages.is_empty() => WorkerEvent::Imported {
                 id: attempt_id("kept.attempt", m.attempt)?,

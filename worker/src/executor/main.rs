@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bonfire_domain::arguments::name_folders;
 use bonfire_domain::checkpoint_queue::QueueRetention;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::ModelSpec;
@@ -133,7 +134,10 @@ impl Executor {
                 }
                 ExecutorOrder::Prepare(order) => self.prepare(&order),
                 // The inbox handles these itself.
-                ExecutorOrder::End { .. } | ExecutorOrder::Meet(_) | ExecutorOrder::Attach(_) => {}
+                ExecutorOrder::End { .. }
+                | ExecutorOrder::Meet(_)
+                | ExecutorOrder::Attach(_)
+                | ExecutorOrder::GpusIdle(_) => {}
             }
         }
     }
@@ -148,9 +152,9 @@ impl Executor {
         if spec.program.is_some() || !spec.model.is_trees() {
             self.free_bins();
         }
-        spec.program
-            .iter_mut()
-            .for_each(|program| program.name_trial(&begin.order.label));
+        if let Some(program) = &mut spec.program {
+            name_folders(program, &begin.order.label, &begin.order.parameters);
+        }
         let judged_metrics = sweep_spec.secondary_metrics().into_iter();
         let trial = Trial {
             spec,

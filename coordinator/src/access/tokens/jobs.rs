@@ -94,6 +94,7 @@ pub(crate) fn store(
             created: now,
             expires: None,
             revoked: None,
+            edited: None,
             has_joined: false,
             is_inherited: false,
         };

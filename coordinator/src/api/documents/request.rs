@@ -53,6 +53,10 @@ pub(super) enum Request {
     UsableName(String),
     Fleet,
     Queue,
+    Machines,
+    Hours {
+        period: String,
+    },
 }
 
 impl Request {
@@ -141,6 +145,10 @@ pub(super) fn parse(path: &str) -> Result<Request, DocumentError> {
         ["datasets", name, "usable"] => Request::UsableName((*name).to_owned()),
         ["fleet"] => Request::Fleet,
         ["queue"] => Request::Queue,
+        ["fleet", "machines"] => Request::Machines,
+        ["queue", "hours"] => Request::Hours {
+            period: decode(query.strip_prefix("period=").unwrap_or(query)),
+        },
         _ => return Err(unknown()),
     })
 }

@@ -50,7 +50,9 @@ pub(super) async fn resolve(
         | Request::DatasetSweeps(_)
         | Request::UsableName(_)
         | Request::Fleet
-        | Request::Queue => {}
+        | Request::Queue
+        | Request::Machines
+        | Request::Hours { .. } => {}
     }
     Ok(())
 }

@@ -10,11 +10,12 @@ use std::sync::{Mutex, PoisonError};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
+use bonfire_domain::cluster::Progress;
 use bonfire_domain::job::JOB_LABEL;
 use bonfire_domain::lease::{LeaseDemand, LeaseRequest, Leases};
 use bonfire_domain::metric::{REPORT_POINTS_MAX, ReportBatch};
 use bonfire_domain::restore::RestoreMark;
-use bonfire_domain::{Digest, WallMs, WorkerId, leader};
+use bonfire_domain::{AttemptId, Digest, WallMs, WorkerId, leader};
 use bonfire_proto::pb;
 use bonfire_proto::pb::worker_server::Worker;
 use bonfire_proto::wire::{Ack, REPORT_BYTES_MAX};
@@ -378,10 +379,13 @@ async fn receive_reports(
         };
         batch.trial = context.restore_mark.trial(batch.trial);
         let durable = match is_current(&context, &batch).await {
-            Ok(true) => match context.tracker.report(batch).await {
-                Ok(durable) => Some(durable),
-                Err(error) => break Status::unavailable(error.to_string()),
-            },
+            Ok(true) => {
+                tell_progress(&context, &batch).await;
+                match context.tracker.report(batch).await {
+                    Ok(durable) => Some(durable),
+                    Err(error) => break Status::unavailable(error.to_string()),
+                }
+            }
             // A batch of an outdated attempt is ignored. It is acknowledged, so that the worker does not repeat it.
             Ok(false) => {
                 context.metrics.report_batches_fenced.inc();
@@ -394,6 +398,20 @@ async fn receive_reports(
         }
     };
     let _ = responses.send(Err(end)).await;
+}
+
+async fn tell_progress(context: &Context, batch: &ReportBatch) {
+    if let Some(progress) = Progress::of(&batch.points) {
+        let id = AttemptId {
+            trial: batch.trial,
+            attempt: batch.attempt,
+        };
+        // If the main loop is busy, the next batch makes up for this one.
+        let _ = context
+            .app
+            .send(Input::Leader(leader::Input::Progress { id, progress }))
+            .await;
+    }
 }
 
 /// Whether the batch belongs to the current attempt of the trial.

@@ -96,7 +96,11 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
         "rows": rows,
     });
     let message = |event: &str, limit: f64, more: Value| {
-        let mut body = json!({ "event": event, "limit": limit });
+        let text = format!(
+            "{event} alert for the deployment {}: see bonfire model monitor {}",
+            deployment.name, found.model
+        );
+        let mut body = json!({ "event": event, "limit": limit, "text": text });
         for part in [&common, &more] {
             for (key, value) in part.as_object().into_iter().flatten() {
                 body[key] = value.clone();

@@ -34,6 +34,7 @@ const FILES: &[(&str, &str)] = &files![
     "filter.js",
     "format.js",
     "icon.svg",
+    "machines.js",
     "metrics.js",
     "models.js",
     "notes.js",

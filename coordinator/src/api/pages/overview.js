@@ -3,7 +3,8 @@
 import { sparkline } from "./chart.js";
 import { h } from "./dom.js";
 import { loggingHelp } from "./experiment.js";
-import { bytes, count, distinct, duration, number, objectiveTitle } from "./format.js";
+import { count, distinct, duration, number, objectiveTitle } from "./format.js";
+import { machinesCard } from "./machines.js";
 import { readCurves } from "./metrics.js";
 import { PSI_CHANGED } from "./models.js";
 import {
@@ -24,6 +25,7 @@ import {
   trialLink,
   when,
 } from "./parts.js";
+import { timeOf } from "./queue.js";
 import { call, escaped, orNull } from "./requests.js";
 import { RUN_COLUMNS, commandColumns, readRuns, valueKind } from "./runs.js";
 import { byInterest } from "./series.js";
@@ -75,17 +77,21 @@ export function sweepsPage() {
   };
 }
 
-function sweepCard(sweep, curves) {
+function sweepCard(sweep, curves, queue) {
   const { best, objective } = sweep;
   const running = sweep.counts.running ?? 0;
-  const place = (one) => (one.steps === undefined ? `epoch ${one.epochs}` : `step ${one.steps}`);
-  const trial = (one) => h("li", { key: one.trial }, trialLink(one.trial), quiet(` on ${one.worker ?? "a client"}, ${place(one)}`));
+  const place = (one) => (one.steps === undefined ? one.epochs > 0 && `epoch ${one.epochs}` : `step ${one.steps}`);
+  const trial = (one) => {
+    const entry = queue.running.find((other) => other.trial === one.trial);
+    const parts = [`on ${one.worker ?? "a client"}`, entry?.progress ?? place(one), entry?.limit_seconds && timeOf(entry)];
+    return h("li", { key: one.trial }, trialLink(one.trial), quiet(` ${parts.filter(Boolean).join(", ")}`));
+  };
   const value = best && [quiet(`Best ${objectiveTitle(objective)}`), h("b", {}, trialLink(best.trial, number(best.value)))];
   return h(
     "article",
     { key: sweep.sweep, class: "card sweep" },
-    h("div", { class: "head" }, h("h3", {}, sweepLink(sweep.sweep)), badge(stateOf(sweep))),
-    h("div", { class: "best" }, h("div", {}, value || quiet("No value yet")), bestCurve(sweep, curves)),
+    h("div", { class: "head" }, h("h3", {}, sweepLink(sweep.sweep)), sweep.owner && quiet(sweep.owner), badge(stateOf(sweep))),
+    objective.metric && h("div", { class: "best" }, h("div", {}, value || quiet("No value yet")), bestCurve(sweep, curves)),
     sweep.limit && bar(finished(sweep) / sweep.limit, `Progress of ${sweep.sweep}`),
     h(
       "div",
@@ -193,12 +199,6 @@ function runsCard({ runs }, experiments, sweeps) {
 /** Of the labels that describe single GPUs, only the problems are shown. */
 const isShown = ([key]) => !/^device\..*:.*\.(numerics|bf16|model|memory)$/.test(key);
 
-function gpuLoad({ device, load_percent: load, memory_used_bytes: used, memory_bytes: memory }) {
-  const hasLoad = typeof load === "number";
-  const amounts = [hasLoad && `${Math.round(load)} %`, typeof used === "number" && memory && `${bytes(used)} of ${bytes(memory)}`];
-  return h("div", { class: "nested" }, device, hasLoad && bar(load / 100, `Load of ${device}`), amounts.filter(Boolean).join(", "));
-}
-
 const WORKER_COLUMNS = [
   { name: "Worker", class: "name", get: (worker) => worker.worker },
   { name: "State", get: (worker) => worker.state, show: (worker) => [badge(worker.state), when(worker.lost)] },
@@ -207,11 +207,7 @@ const WORKER_COLUMNS = [
     get: (worker) => worker.used,
     show: ({ used, slots, worker }) => h("div", { class: "nested" }, bar(used / (slots || 1), `Slots of ${worker}`), `${used} of ${slots}`),
   },
-  {
-    name: "Devices",
-    get: (worker) => distinct(worker.devices).join(", "),
-    show: (worker) => (worker.gpus?.length > 0 ? worker.gpus.map(gpuLoad) : distinct(worker.devices).join(", ")),
-  },
+  { name: "Devices", get: (worker) => distinct(worker.devices).join(", ") },
   {
     name: "Labels",
     get: (worker) =>
@@ -235,7 +231,7 @@ export function overviewPage() {
   async function load() {
     // Failed trials are counted with their sweep.
     const failed = `status = 'FAILED' and end_time > ${Date.now() - DAY_MS} and tags.bonfire.trial IS NULL`;
-    const [sweeps, fleet, experiments, newest, failedRuns, deployments, queue] = await Promise.all([
+    const [sweeps, fleet, experiments, newest, failedRuns, deployments, queue, machines] = await Promise.all([
       call("/v1/sweeps"),
       call("/v1/fleet"),
       call("/v1/experiments"),
@@ -243,8 +239,9 @@ export function overviewPage() {
       readRuns({ filter: failed, limit: 3 }),
       call("/v1/deployments"),
       call("/v1/queue"),
+      call("/v1/fleet/machines"),
     ]);
-    data = { sweeps: sweeps.reverse(), fleet, experiments, newest, failedRuns, deployments, queue };
+    data = { sweeps: sweeps.reverse(), fleet, experiments, newest, failedRuns, deployments, queue, machines };
   }
 
   async function loadMore() {
@@ -267,11 +264,12 @@ export function overviewPage() {
     const found = problems(data, drifts);
     const sum = (list, field) => list.reduce((total, one) => total + one[field], 0);
     const [cards, moreCards] = firstOf("cards", running(), SHOWN);
-    const active = [...cards.map((sweep) => sweepCard(sweep, curves)), ...serving().map(deploymentCard)];
+    const active = [...cards.map((sweep) => sweepCard(sweep, curves, queue)), ...serving().map(deploymentCard)];
     const none = empty("No worker is connected. To start one:", "bonfire worker --coordinator HOST:PORT");
     const ended = others().length > 0 && grid("Other sweeps", sweepColumns(others(), curves), others(), { key: (sweep) => sweep.sweep });
     return [
       heading("Overview"),
+      data.machines.length > 0 && machinesCard(data.machines),
       tiles([
         ["Running sweeps", running().length - waiting, [waiting > 0 && [link("/queue", `${waiting} waiting`), ", "], `${sweeps.length} in all`]],
         ["Running runs and trials", sum(experiments, "running"), `${sum(experiments, "runs").toLocaleString("en")} in all`],

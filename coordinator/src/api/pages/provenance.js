@@ -32,7 +32,9 @@ export function provenanceView({ source, data, packages }) {
     facts([
       ["Owner", source.owner],
       ["Command", source.command && code(source.command)],
+      ["Folder", source.folder && code(source.folder)],
       ["Files", source.files],
+      ["Named files", source["named files"]],
       ["Served files", source["served files"]],
       ["Commit", source.commit],
       ["Seed", source.seed],

@@ -15,6 +15,8 @@ const USER = { name: "User", get: userOf };
 const GPUS = { name: "GPUs", get: (one) => one.gpus, descends: true };
 const PRIORITY = { name: "Priority", class: "minor", get: (one) => one.priority, descends: true };
 
+export const timeOf = (one) => duration(one.seconds) + (one.limit_seconds ? ` of ${duration(one.limit_seconds)}` : "");
+
 const RUNNING = [
   { name: "Trial", class: "name", get: (one) => one.trial, show: (one) => trialLink(one.trial) },
   USER,
@@ -22,7 +24,8 @@ const RUNNING = [
   { name: "Worker", get: (one) => one.worker },
   { name: "Devices", get: (one) => one.devices.join(", ") },
   PRIORITY,
-  { name: "Time", class: "number", get: (one) => one.seconds, show: (one) => duration(one.seconds), descends: true },
+  { name: "Time", class: "number", get: (one) => one.seconds, show: timeOf, descends: true },
+  { name: "Progress", get: (one) => one.progress },
 ];
 
 const WAITING = [

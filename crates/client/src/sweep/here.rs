@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use bonfire_domain::settings::SEEN_BY_CLIENT;
 use bonfire_domain::spec::Here;
+use bonfire_domain::view::FleetDocument;
 
 use super::spec_file::SpecFile;
+use crate::{Client, Error, documents};
 
 /// Leaves out bonfire's own variables, and any others that have the token.
 pub(super) fn take_shell(here: &mut Here, token: &str) {
@@ -25,6 +28,21 @@ pub(super) fn take_shell(here: &mut Here, token: &str) {
     here.umask = status
         .lines()
         .find_map(|line| u32::from_str_radix(line.strip_prefix("Umask:")?.trim(), 8).ok());
+}
+
+/// Adds what lets a worker check that it has the same folder, and this shell's limit of open files. Older coordinators get neither.
+pub(super) async fn take_files_and_limit(
+    client: &Client,
+    here: &mut Here,
+    command: &[String],
+) -> Result<(), Error> {
+    let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
+    if fleet.settings.iter().any(|known| known == SEEN_BY_CLIENT) {
+        here.submitted = Some(documents::now());
+        here.files = super::named_files::find(here.folder.as_ref(), command);
+        here.open_files = bonfire_store::open_files::limit_at_start();
+    }
+    Ok(())
 }
 
 /// `has_own_workers`: whether this command starts the workers, which then have its environment.

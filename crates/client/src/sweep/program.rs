@@ -164,6 +164,10 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
     }).collect();
     let is_file = |value: &str| value.starts_with('/') && Path::new(value).exists();
     warnings.extend(secret_warnings(&with_shell(program).0, is_file));
+    warnings.extend(super::sbatch::notes(
+        &root_of(file.folder(), program),
+        &program.command,
+    ));
     if program.here.is_some() {
         return warnings;
     }
@@ -214,6 +218,7 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
     }
     if let Some(here) = &mut program.here {
         super::here::take_shell(here, client.fleet.token().expose());
+        super::here::take_files_and_limit(client, here, &program.command).await?;
     }
     if let Some(written) = &mut program.build {
         written.platform = build::run(client, file, written).await?;

@@ -7,16 +7,17 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::gpu_days::{GpuDays, MeasuredLoad};
 use super::{Cluster, Sweep, WorkerState};
 use crate::command::Command;
 use crate::id::{AttemptId, WallMs, WorkerId};
 use crate::placement::{Place, gpu_share};
 
 /// The owner of sweeps.
-type User = Option<String>;
+pub(super) type User = Option<String>;
 
 /// Hundredths of a GPU, multiplied by the milliseconds of an hour.
-const PER_GPU_HOUR: f64 = 100.0 * 3_600_000.0;
+pub(super) const PER_GPU_HOUR: f64 = 100.0 * 3_600_000.0;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct GpuUse {
@@ -41,6 +42,12 @@ pub struct UserGpus {
 }
 
 impl Meter {
+    fn add_to_days(&self, days: &mut GpuDays, until: WallMs) {
+        for (user, share) in &self.shares {
+            days.add_held(user, *share, self.since, until);
+        }
+    }
+
     fn add_to(&self, totals: &mut BTreeMap<User, u64>, until: WallMs) {
         let ms = until.0.saturating_sub(self.since.0);
         for (user, share) in &self.shares {
@@ -98,6 +105,30 @@ impl Cluster {
         totals.into_iter().map(of_user).collect()
     }
 
+    /// The GPU time of each day, up to `at`.
+    pub(crate) fn gpu_days(&self, at: WallMs) -> GpuDays {
+        let mut days = self.named.gpu_days.clone();
+        for meter in self.fleet.gpu_use.meters.values() {
+            meter.add_to_days(&mut days, at);
+        }
+        days
+    }
+
+    pub(crate) fn has_held_gpus(&self) -> bool {
+        !self.fleet.gpu_use.meters.is_empty()
+    }
+
+    pub(super) fn record_gpu_loads(&mut self, loads: Vec<MeasuredLoad>, at: WallMs) {
+        for load in loads {
+            self.named.gpu_days.add(load.day, load.user, load.time);
+        }
+        // An outage of the coordinator moves the start of each meter, which would take hours away from earlier days.
+        let workers: Vec<WorkerId> = self.fleet.gpu_use.meters.keys().copied().collect();
+        for worker in workers {
+            self.meter(worker, at);
+        }
+    }
+
     /// The members that run on a worker, without those that wait behind another one.
     pub fn running_on<'a>(
         &'a self,
@@ -122,6 +153,7 @@ impl Cluster {
         let mut since = at;
         if let Some(meter) = meters.remove(&id) {
             meter.add_to(totals, at);
+            meter.add_to_days(&mut self.named.gpu_days, at);
             // No time counts twice if the clock of a new leader is behind.
             since = since.max(meter.since);
         }

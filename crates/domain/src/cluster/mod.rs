@@ -25,6 +25,7 @@ mod findings;
 mod fleet;
 mod fork;
 mod front;
+mod gpu_days;
 mod gpu_use;
 mod group;
 mod history;
@@ -32,6 +33,7 @@ mod in_place;
 mod kept;
 mod library;
 mod named;
+mod observed;
 mod outputs;
 mod outranked;
 mod owners;
@@ -71,10 +73,12 @@ pub use external::INTERMEDIATE_VALUES_MAX;
 pub use findings::{UNTRAINED_EPOCH, Warning};
 pub use fleet::{Fleet, QUEUE_PER_SLOT, WorkerState};
 pub(crate) use fork::check_program_parameters;
+pub use gpu_days::{Day, GpuTime, MeasuredLoad};
 pub use gpu_use::UserGpus;
 pub use group::MEMBERS_MAX;
 pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, list_names, not_kept_note};
 pub use library::Library;
+pub use observed::{Progress, SeenFiles};
 pub use outputs::StoredSet;
 pub use outranked::DROPPED;
 pub use packages::PACKAGES_MAX;
@@ -155,6 +159,14 @@ impl Cluster {
             Command::Admit {
                 worker, admission, ..
             } => self.admit(worker, admission),
+            Command::RecordGpuLoads { loads, at } => {
+                self.record_gpu_loads(loads, at);
+                Ok(vec![])
+            }
+            Command::RecordProgress(jobs) => {
+                self.record_progress(jobs);
+                Ok(vec![])
+            }
             Command::Close(closure) => Ok(self.close(closure)),
             Command::Reopen { worker, device } => self.reopen_worker(worker, device),
             Command::KeepClosed { from, to, name } => {

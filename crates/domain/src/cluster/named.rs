@@ -17,7 +17,9 @@ use crate::settings::{Release, release_needed};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct ClusterFields {}
+pub(crate) struct ClusterFields {
+    pub gpu_days: super::gpu_days::GpuDays,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -30,6 +32,7 @@ pub(crate) struct SweepFields {
     pub packages: super::packages::Packages,
     /// By the number of the trial.
     pub interruptions: BTreeMap<u32, super::in_place::Interruption>,
+    pub observed: super::observed::Observed,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

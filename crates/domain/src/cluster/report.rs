@@ -109,6 +109,10 @@ impl Cluster {
                 self.add_warning(id, topic, text);
                 vec![]
             }
+            WorkerEvent::SawFiles { id, seen } => {
+                self.record_seen_files(id, seen);
+                vec![]
+            }
             WorkerEvent::Imported { id, packages } => {
                 self.set_packages(id, packages);
                 vec![]

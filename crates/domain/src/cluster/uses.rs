@@ -16,7 +16,7 @@ impl Cluster {
             sweeps: _, // read below
             applied: _,
             fleet: _,
-            named: ClusterFields {},
+            named: ClusterFields { gpu_days: _ },
         } = self;
         let sweeps = self.sweeps().flat_map(of_sweep);
         sweeps.chain(of_library(library)).collect()
@@ -45,7 +45,7 @@ fn of_sweep(sweep: &Sweep) -> Vec<Digest> {
         outranked: _,
         attempt_notes: _,
         owner: _,
-        named: SweepFields { outputs, earlier_commands: _, program_replaced: _, packages: _, interruptions: _ },
+        named: SweepFields { outputs, earlier_commands: _, program_replaced: _, packages: _, interruptions: _, observed: _ },
         id: _, name: _, request: _, spec_text: _, dataset: _, state: _, reason: _, started: _, ended: _, running_since: _, ran_ms: _,
         next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,
         finished_live: _, metrics: _, sources: _, promoted_early: _, report_times: _, steering: _, kept: _,

@@ -79,6 +79,11 @@ pub enum Input {
     AskWithdrawn { sweep: SweepId, request: u64 },
     /// An attempt uploads a blob of which it keeps no copy. The claim holds unless [`Leader::is_deleting`](super::Leader::is_deleting).
     BlobClaimed { id: AttemptId, digest: Digest },
+    /// An attempt has reported metrics up to here.
+    Progress {
+        id: AttemptId,
+        progress: crate::cluster::Progress,
+    },
     /// These blobs have been deleted on all nodes.
     BlobsDeleted { chunks: Vec<Digest> },
     /// How many GPUs the trials of each user may have at a time. Users without an entry have no limit.

@@ -16,6 +16,7 @@ mod input;
 mod loading;
 mod member_ends;
 mod orders;
+mod readings;
 mod scheduler;
 mod stalls;
 mod uploads;
@@ -175,6 +176,7 @@ pub struct Leader {
     finishing: BTreeSet<AttemptId>,
     /// See [`Input::GpuLimits`].
     gpu_limits: BTreeMap<String, u32>,
+    readings: readings::Readings,
 }
 
 impl Leader {
@@ -211,6 +213,7 @@ impl Leader {
             taken_back: BTreeMap::new(),
             moving: BTreeSet::new(),
             gpu_limits: BTreeMap::new(),
+            readings: readings::Readings::default(),
         };
         leader.adopt_stranded(time, cluster);
         let grace = Now(time.now.0.saturating_add(config.start_grace_ms));
@@ -235,6 +238,7 @@ impl Leader {
             Input::Tick => {
                 let mut actions = self.review_silence(time, cluster);
                 self.forget_old_losses(time);
+                actions.extend(self.write_readings(time, cluster));
                 actions.extend(self.report_evictions(time, cluster));
                 actions.extend(self.review_health(time, cluster));
                 actions.extend(self.stop_overdue_sweeps(time, cluster));
@@ -251,7 +255,14 @@ impl Leader {
                 abilities,
                 status,
             } => self.connected(time, cluster, info, abilities, status),
-            Input::Heartbeat { worker, status } => self.heartbeat(time, cluster, worker, status),
+            Input::Heartbeat { worker, status } => {
+                self.readings.add_loads(time, cluster, worker, &status.gpus);
+                self.heartbeat(time, cluster, worker, status)
+            }
+            Input::Progress { id, progress } => {
+                self.readings.add_progress(cluster, id, progress);
+                vec![]
+            }
             Input::Events { worker, events } => self.events(time, cluster, worker, events),
             Input::EventWaits {
                 worker,
@@ -407,7 +418,7 @@ impl Leader {
                 self.made_way.remove(&trial);
                 self.stalls.remove(&trial);
                 self.not_before.remove(&trial);
-                vec![]
+                self.write_readings(time, cluster).into_iter().collect()
             }
             Effect::TrialAssigned { request, id } => self.answer_assigned(request, id),
             Effect::SweepEnded { sweep } => {
@@ -431,6 +442,7 @@ impl Leader {
             }
             Effect::WorkerLost { worker, .. } => {
                 self.health.forget(worker);
+                self.readings.forget(worker);
                 // A connected worker joins again with its next heartbeat.
                 let is_disconnected = |c: &Contact| !c.connected;
                 if self.contacts.get(&worker).is_some_and(is_disconnected) {

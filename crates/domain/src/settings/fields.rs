@@ -12,8 +12,8 @@
 
 use self::OlderWorkers::{Ignore, Need};
 use super::{
-    DEFAULT_TIME, DOTS_EXPONENTS, GPU_IN_PERCENT, ROWS_VERSION, RUNS_ONCE, RUST_PROGRAMS,
-    SMALL_CATEGORIES,
+    DEFAULT_TIME, DOTS_EXPONENTS, GPU_IN_PERCENT, IDLE_LIMIT, ROWS_VERSION, RUNS_ONCE,
+    RUST_PROGRAMS, SEEN_BY_CLIENT, SMALL_CATEGORIES,
 };
 use crate::{search, spec};
 
@@ -63,7 +63,8 @@ const FIELDS: &[(&str, OlderWorkers)] = structs! {
         + here => ("workdir: here", Need("own-jobs"))
         + account => ("the account of your token", Need("own-jobs"))
         + console => ("run -i", Need("attach"))
-        + runs_once => (RUNS_ONCE, ONLY_FOR_THE_LEADER);
+        + runs_once => (RUNS_ONCE, ONLY_FOR_THE_LEADER)
+        + idle_limit => (IDLE_LIMIT, Ignore("the job stays until its limits.time"));
     spec::DataSpec [dataset, valid, label, positive, weight, split, batch, shuffle, image, augment, text, embed, types, reading, features,
         drop, missing, join, entity, time, dates]
         + dates_version => ("data.dates_version", Need("dates-version-2"));
@@ -88,7 +89,10 @@ const FIELDS: &[(&str, OlderWorkers)] = structs! {
     spec::TrackingSpec [experiment, tags, description, notify];
     spec::Build [command, product, platform];
     spec::Here [folder, shell, umask]
-        + sets_default_retries => ("retry.lost: 100 with workdir: here", ONLY_FOR_THE_LEADER);
+        + sets_default_retries => ("retry.lost: 100 with workdir: here", ONLY_FOR_THE_LEADER)
+        + files => (SEEN_BY_CLIENT, Ignore("they run the files that they have, as they always did"))
+        + submitted => (SEEN_BY_CLIENT, Ignore("they compare no files"))
+        + open_files => (SEEN_BY_CLIENT, Ignore("the job gets their own limit"));
     spec::Split [train, valid, test, folds, seed, by, column]
         + stratify => ("data.split.stratify", Need("stratified-groups"));
     spec::ImageColumn [column, shape, size];

@@ -20,6 +20,7 @@ pub struct SpecOutline<'a> {
     pub network: Option<Network>,
     /// Whether it has `data.embed`.
     pub embeds_columns: bool,
+    pub time_limit: Option<&'a str>,
 }
 
 impl TrialDocument {
@@ -37,6 +38,9 @@ fn outline(spec: &Value) -> SpecOutline<'_> {
         trains_on_all_rows: spec["data"]["split"]["by"] == "none",
         network: Network::deserialize(&spec["model"]["network"]).ok(),
         embeds_columns: spec["data"]["embed"].is_object(),
+        time_limit: spec["limits"]["time"]
+            .as_str()
+            .filter(|time| *time != "none"),
     }
 }
 

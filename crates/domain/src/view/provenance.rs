@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{attempts, parameters_json, value_json};
 use crate::arguments::{command_of, shell_line};
-use crate::cluster::{Sweep, Trial};
+use crate::cluster::{SeenFiles, Sweep, Trial};
 use crate::dataset::BlobRef;
 use crate::id::Digest;
 use crate::origin::Origin;
@@ -30,6 +30,7 @@ pub struct Provenance {
     pub results: Facts,
     pub parameters: Facts,
     /// `owner`, `command`, `files`, `commit`, `image`, and `seed` or `BONFIRE_SEED`. A registered model may have `served files`.
+    /// A trial in place has `folder` and `named files`.
     pub source: Facts,
     /// `NAME@VERSION` by the key in the spec.
     pub data: Facts,
@@ -141,8 +142,12 @@ pub fn provenance(
     let program = spec.program.as_deref();
     let is_replaced = sweep.has_replaced_program_of(trial);
     let files = stored_files(sweep, trial, is_hidden);
-    let commit = origin.and_then(|origin| origin.git.as_ref()).map(|git| {
-        if sweep.has_replaced_program() && !is_replaced {
+    let seen = sweep.seen_files(trial.number);
+    let git = seen
+        .map(|seen| &seen.git)
+        .or(origin.map(|origin| &origin.git));
+    let commit = git.and_then(Option::as_ref).map(|git| {
+        if seen.is_none() && sweep.has_replaced_program() && !is_replaced {
             format!("{} with the changes of a retry", git.commit)
         } else if git.dirty {
             format!("{} with changes", git.commit)
@@ -169,6 +174,14 @@ pub fn provenance(
                 |why| Some(why.to_owned()),
                 |archive| Some(archive?.digest.short()),
             ),
+        ),
+        (
+            "folder",
+            program.and_then(|program| Some(program.here.as_ref()?.folder.clone())),
+        ),
+        (
+            "named files",
+            seen.filter(|seen| !seen.files.is_empty()).map(named_files),
         ),
         ("commit", commit),
         (
@@ -252,6 +265,15 @@ pub fn provenance(
         no_files: files.err().map(str::to_owned),
         no_repeat: crate::repeat::obstacle(sweep, trial, is_hidden),
     }
+}
+
+fn named_files(seen: &SeenFiles) -> String {
+    let files: Vec<String> = seen
+        .files
+        .iter()
+        .map(|(name, digest)| format!("{name} {}", digest.short()))
+        .collect();
+    files.join(", ")
 }
 
 fn flatten(path: &str, value: &Value, into: &mut Facts) {

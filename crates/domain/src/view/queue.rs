@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::time_text;
-use crate::cluster::{Cluster, Sweep, WorkerState};
+use super::{row, time_text};
+use crate::cluster::{Cluster, Sweep, Trial, WorkerState};
 use crate::id::{SlotId, SweepId, WallMs};
 use crate::leader::Leader;
 use crate::placement::gpu_share;
@@ -34,6 +34,12 @@ pub struct RunningEntry {
     pub priority: i16,
     /// Since the start of the attempt.
     pub seconds: f64,
+    /// `limits.time`
+    #[serde(default)]
+    pub limit_seconds: Option<f64>,
+    /// Such as `epoch 7 of 20` or `step 1200`; `None` if the trial has reported nothing.
+    #[serde(default)]
+    pub progress: Option<String>,
     /// The command of a program without a search.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
@@ -149,10 +155,24 @@ fn running(cluster: &Cluster, worker: &WorkerState, wall: WallMs) -> Vec<Running
             gpus: gpus(sweep, 1),
             priority: sweep.spec.resources.priority,
             seconds: ms as f64 / 1e3,
+            limit_seconds: sweep.spec.limits.time.map(|limit| limit.0 as f64 / 1e3),
+            progress: cluster.current(id).and_then(|trial| progress(sweep, trial)),
             command: super::job_command(&sweep.spec),
         }
     });
     entries.collect()
+}
+
+fn progress(sweep: &Sweep, trial: &Trial) -> Option<String> {
+    match (row::steps(sweep, trial), row::epochs(sweep, trial)) {
+        (Some(steps), _) => Some(format!("step {steps}")),
+        (None, 0) => None,
+        (None, epochs) if sweep.spec.has_planned_length() => Some(format!(
+            "epoch {epochs} of {}",
+            sweep.spec.budget().max(trial.target_epoch)
+        )),
+        (None, epochs) => Some(format!("epoch {epochs}")),
+    }
 }
 
 fn waiting(

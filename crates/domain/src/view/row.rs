@@ -95,7 +95,7 @@ pub(super) fn finite(mut metrics: Metrics) -> Metrics {
 }
 
 /// The number of epochs that a trial has trained.
-fn epochs(sweep: &Sweep, trial: &Trial) -> u64 {
+pub(super) fn epochs(sweep: &Sweep, trial: &Trial) -> u64 {
     match (
         sweep.report_times.get(&trial.number),
         trial.checkpoints.last(),
@@ -103,7 +103,13 @@ fn epochs(sweep: &Sweep, trial: &Trial) -> u64 {
         // The final value of an external trial is stored as that of another epoch, which does not count.
         (Some(reports), _) => reports.iter().map(|(unit, _)| *unit).max().unwrap_or(0),
         // A program without an objective reports no evaluations.
-        (_, Some(checkpoint)) if trial.observations.is_empty() => checkpoint.epoch,
+        (_, checkpoint) if trial.observations.is_empty() => {
+            let by_steps = sweep.spec.program.iter().any(|program| program.by_steps);
+            let reported = sweep
+                .progress(trial)
+                .map(|one| if by_steps { one.step } else { one.epoch });
+            reported.max(checkpoint.map(|one| one.epoch)).unwrap_or(0)
+        }
         _ => trial.epochs(),
     }
 }
@@ -149,12 +155,13 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
     }
 }
 
-fn steps(sweep: &Sweep, trial: &Trial) -> Option<u64> {
+pub(super) fn steps(sweep: &Sweep, trial: &Trial) -> Option<u64> {
     if sweep.spec.program.as_ref()?.by_steps {
         return Some(epochs(sweep, trial));
     }
     let last = trial.observations.iter().map(|one| one.step).max();
     last.or(trial.checkpoints.last().map(|one| one.step))
+        .max(sweep.progress(trial).map(|one| one.step))
         .filter(|step| *step > 0 && epochs(sweep, trial) == 0)
 }
 

@@ -145,6 +145,8 @@ impl ProgramLaunch<'_> {
             )
         };
         fs::read_dir(&location.folder).map_err(unusable)?;
+        self.check_named_files(location)?;
+        self.drop_missing_tmpdir(location);
         self.folder.work = location.folder.clone().into();
         if let Some(CheckpointOrigin { path, .. }) = restored {
             let own = self.folder.work.join(path);

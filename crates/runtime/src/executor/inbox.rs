@@ -35,6 +35,7 @@ struct State {
     peers: Option<Vec<Peer>>,
     /// The sockets of clients that want to attach.
     clients: Vec<BlobSocket>,
+    are_gpus_idle: bool,
 }
 
 impl Inbox {
@@ -66,6 +67,7 @@ impl Inbox {
             // An order to end without a checkpoint overrides an earlier one with a checkpoint.
             ExecutorOrder::End { save } => state.end = Some(state.end.unwrap_or(true) && save),
             ExecutorOrder::Meet(peers) => state.peers = Some(peers),
+            ExecutorOrder::GpusIdle(are_idle) => state.are_gpus_idle = are_idle,
             ExecutorOrder::Attach(socket) => state.clients.push(socket),
             order => {
                 // Orders that the previous attempt did not see before its end must not affect this one.
@@ -73,6 +75,7 @@ impl Inbox {
                     state.end = None;
                     state.peers = None;
                     state.clients.clear();
+                    state.are_gpus_idle = false;
                 }
                 state.queue.push_back(order);
             }
@@ -124,6 +127,10 @@ impl Inbox {
 
     pub fn take_clients(&self) -> Vec<BlobSocket> {
         std::mem::take(&mut self.lock().clients)
+    }
+
+    pub fn are_gpus_idle(&self) -> bool {
+        self.lock().are_gpus_idle
     }
 
     pub fn has_new_peers(&self) -> bool {

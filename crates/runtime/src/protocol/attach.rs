@@ -2,9 +2,11 @@
 //!
 //! Clients may be of another version, so these enums only grow at their ends.
 
+use std::os::fd::AsFd;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use nix::sys::termios;
+use serde::{Deserialize, Deserializer, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 
 /// An interactive job ends after this time without its client.
@@ -20,6 +22,47 @@ pub struct Terminal {
     pub kind: String,
     pub rows: u16,
     pub columns: u16,
+    /// The last field of its frame: version 0.4.0 does not send these bytes, and ignores them.
+    #[serde(deserialize_with = "if_sent")]
+    pub modes: Option<TerminalModes>,
+}
+
+/// The settings of `stty`, as Linux numbers them.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct TerminalModes {
+    input: u32,
+    output: u32,
+    local: u32,
+    keys: Vec<u8>,
+}
+
+impl TerminalModes {
+    pub fn of(terminal: impl AsFd) -> Option<TerminalModes> {
+        let modes = termios::tcgetattr(terminal).ok()?;
+        Some(TerminalModes {
+            input: modes.input_flags.bits(),
+            output: modes.output_flags.bits(),
+            local: modes.local_flags.bits(),
+            keys: modes.control_chars.to_vec(),
+        })
+    }
+
+    /// # Errors
+    /// The file is no terminal.
+    pub fn apply(&self, terminal: impl AsFd) -> nix::Result<()> {
+        let mut modes = termios::tcgetattr(&terminal)?;
+        modes.input_flags = termios::InputFlags::from_bits_truncate(self.input);
+        modes.output_flags = termios::OutputFlags::from_bits_truncate(self.output);
+        modes.local_flags = termios::LocalFlags::from_bits_truncate(self.local);
+        for (own, key) in modes.control_chars.iter_mut().zip(&self.keys) {
+            *own = *key;
+        }
+        termios::tcsetattr(terminal, termios::SetArg::TCSANOW, &modes)
+    }
+}
+
+fn if_sent<'de, D: Deserializer<'de>>(from: D) -> Result<Option<TerminalModes>, D::Error> {
+    Ok(Option::deserialize(from).unwrap_or_default())
 }
 
 /// The first frame of a client. Without a terminal, a command gets pipes.
@@ -68,4 +111,19 @@ pub async fn relay(client: impl AsyncRead + AsyncWrite, trial: impl AsyncRead + 
         () = input => {}
         _ = copy(&mut from_trial, &mut to_client) => {}
     }
+}
+
+#[test]
+fn a_terminal_of_version_0_4_has_no_modes() {
+    let frame = b"\x00\x01\x05xterm\x18\x50";
+    let open = postcard::from_bytes(frame).unwrap();
+    assert!(matches!(
+        open,
+        Open::Job(Some(Terminal {
+            rows: 24,
+            columns: 80,
+            modes: None,
+            ..
+        }))
+    ));
 }

@@ -56,6 +56,8 @@ pub enum ExecutorOrder {
     Meet(Vec<Peer>),
     /// A client waits at this socket. Send its secret first; see `attach.rs` for the rest.
     Attach(BlobSocket),
+    /// Whether all GPUs of the attempt are known to be idle. Comes with each measurement of what the attempt uses.
+    GpusIdle(bool),
 }
 
 /// Start an attempt. All files that it needs are on this machine, except for rows that are read in pieces.
@@ -307,6 +309,7 @@ pub enum ExecutorMessage {
     },
     /// All Python packages that the program has imported so far.
     Imported(Vec<String>),
+    SawFiles(bonfire_domain::cluster::SeenFiles),
     /// The evaluation at `step` is from a validation that was cut short. `value`: the last one of that validation.
     Withdrawn {
         step: u64,

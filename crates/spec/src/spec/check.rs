@@ -99,6 +99,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
     super::trees::check_written(root, &spec, sink);
     super::trial_value::complete(&mut spec);
     program::check_placeholders(root, &spec, sink);
+    program::check_in_place(root, &spec, sink);
     super::torchrun::check(root, &spec, sink);
     for clash in clash::find(&spec) {
         // An invalid field has its default value here, so combinations with it are not reported.

@@ -103,6 +103,10 @@ impl Spec {
 fn why_fixed(spec: &Spec, path: &str) -> Option<String> {
     let scheduler = spec.search.as_ref().map(|search| search.scheduler);
     let has_population = scheduler.is_some_and(|kind| kind.population().is_some());
+    let has_named_folders = spec
+        .program
+        .iter()
+        .any(|program| program.why_only_one_trial(false).is_some());
     let is_known = field::at(path).next().is_some() || SWEEP.is_group(path);
     let message = if !external::is_in(&KEYS, path) {
         if parameter_names(spec).contains(path) {
@@ -122,6 +126,8 @@ fn why_fixed(spec: &Spec, path: &str) -> Option<String> {
         }
     } else if scheduler.is_none() && path.starts_with("search") {
         "this sweep is a single trial and has no search"
+    } else if has_named_folders && external::is_in(&[PARAMETERS, START], path) {
+        "cannot change, because new tasks could get the folders of earlier tasks: submit a new sweep"
     } else if has_population && external::is_in(&[PARAMETERS, START], path) {
         "cannot change in a population (pbt): fork a trial, or submit a new sweep"
     } else {

@@ -6,6 +6,7 @@ mod data;
 mod env;
 mod here;
 mod printed;
+mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,6 +24,7 @@ pub use build::{Build, Platform};
 pub(super) use data::DATA_KEYS;
 pub use data::FileSource;
 pub use here::Here;
+pub(super) use here::check as check_in_place;
 pub use printed::PrintedMetrics;
 
 /// The program of a trial.
@@ -110,6 +112,9 @@ pub struct Program {
     /// Whether a failure counts at once, without an attempt on another machine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_once: bool,
+    /// The operator's limit for an interactive job with idle GPUs and no input. Only the coordinator sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_limit: Option<super::Millis>,
 }
 
 /// The working directory of the processes that run one trial on one machine.
@@ -276,7 +281,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         check_image(root, program, sink);
         data::check(root, program, sink);
     }
-    here::check(root, spec, sink);
+
     let mut secrets = spec.program.iter().flat_map(|program| &program.secrets);
     if secrets.any(|name| name.contains('=')) {
         let message = "must contain only names: set the values in the environment of the workers";
@@ -299,13 +304,15 @@ fn check_keep(root: &Node, program: &Program, sink: &mut Sink) {
 /// Reports patterns that cannot name a checkpoint.
 fn check_checkpoint_files(root: &Node, program: &Program, sink: &mut Sink) {
     let path = "checkpoint.files";
+    let parameters = root.find("search.parameters");
+    let is_parameter = |name: &str| parameters.is_some_and(|all| all.get(name).is_some());
     for pattern in &program.checkpoint_files {
         let name = pattern.split('/').rfind(|part| !["", "."].contains(part));
         let problem = if is_outside(pattern) {
             "is outside the working directory of the program, where trials would overwrite each other's files; let the program write to a relative path"
         } else if name.is_none_or(|name| name == "**") {
             "names no file or folder; write a pattern such as out/last.pt or out/checkpoint-*"
-        } else if program.has_other_braces(pattern) {
+        } else if program.has_other_braces(pattern, is_parameter) {
             "cannot have placeholders or braces; write * for a part that varies, or {trial} with workdir: here"
         } else {
             continue;

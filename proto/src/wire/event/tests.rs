@@ -83,6 +83,11 @@ fn events_round_trip() {
     check_round_trip(WorkerEvent::CountsEpochs { id, from_zero });
     let packages = vec!["numpy==2.1.0".to_owned()];
     check_round_trip(WorkerEvent::Imported { id, packages });
+    let seen = bonfire_domain::cluster::SeenFiles {
+        git: None,
+        files: [("train.py".to_owned(), bonfire_domain::Digest::of(b"pass"))].into(),
+    };
+    check_round_trip(WorkerEvent::SawFiles { id, seen });
     check_round_trip(WorkerEvent::ImageResolved { id: ID, digest });
     let failures = [
         Failure::Unusable,

@@ -129,6 +129,9 @@ impl SlotSupervisors {
                 let event = WorkerEvent::CountsEpochs { id, from_zero };
                 return vec![event_input(slot, event)];
             }
+            (ExecutorMessage::SawFiles(seen), Some(id)) => {
+                return vec![event_input(slot, WorkerEvent::SawFiles { id, seen })];
+            }
             (ExecutorMessage::Imported(packages), Some(id)) => {
                 return vec![event_input(slot, WorkerEvent::Imported { id, packages })];
             }

@@ -8,6 +8,7 @@ use bonfire_domain::spec::AttemptLimits;
 use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Slot};
 use bonfire_runtime::machine::clock;
+use bonfire_runtime::protocol::frames::ExecutorOrder;
 use tokio::sync::oneshot;
 
 use super::attempt::event_input;
@@ -24,6 +25,29 @@ impl SlotSupervisors {
         let monitor = &self.health.monitor;
         let gpus: Vec<Reading> = devices.iter().map(|gpu| monitor.reading(gpu)).collect();
         self.report_system(slot, id, values(id.attempt.member(), usage, &gpus));
+        if !devices.is_empty() {
+            self.tell_if_idle(slot, id, &devices);
+        }
+    }
+
+    /// The executor ends an interactive job that leaves its GPUs idle. A GPU whose load is unknown counts as busy.
+    fn tell_if_idle(&mut self, slot: Slot, id: AttemptId, devices: &[String]) {
+        let loads = self.health.monitor.loads();
+        let are_idle = devices.iter().all(|device| {
+            loads
+                .iter()
+                .any(|gpu| gpu.device == *device && gpu.is_idle())
+        });
+        if let Some((orders, attempt)) = self.orders_and_attempt(slot, id)
+            && attempt.folder.is_some()
+            && !attempt.has_released_slot
+        {
+            send_order(
+                orders,
+                slot,
+                SlotOrder::Executor(ExecutorOrder::GpusIdle(are_idle)),
+            );
+        }
     }
 
     /// Warns once if one of the attempt's processes is on a GPU that its trial has not got.

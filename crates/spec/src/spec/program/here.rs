@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Node, Piece, Program, RESUME, Sink, Spec, parameter_names, pieces};
+use super::{Node, Piece, Program, RESUME, Sink, Spec, parameter_names, pieces, tasks};
+use crate::id::{Digest, WallMs};
 use crate::spec::RetrySpec;
 use crate::spec::defaults::LOST_RETRIES;
 
@@ -24,6 +25,15 @@ pub struct Here {
     /// Whether the spec itself sets `retry.lost` to its default value. Any other value shows by itself that the spec has set it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub sets_default_retries: bool,
+    /// The digests of the small files that the command names, as the client has read them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, Digest>,
+    /// A worker compares only the `files` that were last changed before this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub submitted: Option<WallMs>,
+    /// The shell's soft limit of open files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub open_files: Option<u64>,
 }
 
 impl Here {
@@ -39,6 +49,23 @@ impl Spec {
     /// Whether the trials run in their user's own folder.
     pub fn runs_in_place(&self) -> bool {
         self.program.iter().any(|program| program.here.is_some())
+    }
+
+    /// Whether a pattern of a program in place has a placeholder for a parameter.
+    pub fn has_parameters_in_patterns(&self) -> bool {
+        let Some(program) = self.program.as_ref().filter(|one| one.here.is_some()) else {
+            return false;
+        };
+        let names = parameter_names(self);
+        let mut patterns = program
+            .checkpoint_files
+            .iter()
+            .chain(program.keep.iter().flatten());
+        patterns.any(|pattern| {
+            names
+                .iter()
+                .any(|name| pattern.contains(&format!("{{{name}}}")))
+        })
     }
 
     /// Whether an interrupted trial without a checkpoint may begin again. In place it could overwrite its own weights, so the spec must
@@ -113,14 +140,32 @@ impl Program {
         pattern(self).is_some() && pattern(self) == pattern(other)
     }
 
-    pub(super) fn has_other_braces(&self, pattern: &str) -> bool {
-        pattern
-            .replace(WRITTEN, if self.here.is_some() { "" } else { WRITTEN })
-            .contains(['{', '}'])
+    /// The patterns of `checkpoint.files` and `keep`.
+    pub fn patterns_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.checkpoint_files
+            .iter_mut()
+            .chain(self.keep.iter_mut().flatten())
+    }
+
+    /// Whether a pattern has braces besides `{trial}` and the parameters, which only a program in place may use there.
+    pub(super) fn has_other_braces(
+        &self,
+        pattern: &str,
+        is_parameter: impl Fn(&str) -> bool,
+    ) -> bool {
+        pieces(pattern, &is_parameter)
+            .iter()
+            .any(|piece| match piece {
+                Piece::Text(text) => text.contains(['{', '}']),
+                Piece::Parameter(name) => {
+                    self.here.is_none() || !(*name == TRIAL || is_parameter(name))
+                }
+                Piece::Flag { .. } => true,
+            })
     }
 }
 
-pub(super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
+pub(in super::super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
     let Some(program) = spec
         .program
         .as_ref()
@@ -162,6 +207,9 @@ pub(super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
         && let Some((path, why)) =
             program.why_only_one_trial(search.scheduler.population().is_some())
     {
-        sink.push(root.position_of(path), path, why);
+        match tasks::of_grid(spec) {
+            Some(all) => tasks::check_folders(root, program, &all, sink),
+            None => sink.push(root.position_of(path), path, why),
+        }
     }
 }

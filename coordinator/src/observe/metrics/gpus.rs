@@ -1,0 +1,65 @@
+//! The gauges of each GPU.
+
+use bonfire_domain::view::MachineDocument;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use super::{add, escape_label};
+
+#[derive(Debug)]
+pub(super) struct GpuGauges {
+    jobs: Family<GpuLabels, Gauge>,
+    load: Family<GpuLabels, Gauge>,
+    memory: Family<GpuLabels, Gauge>,
+    idle: Family<GpuLabels, Gauge>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct GpuLabels {
+    worker: String,
+    device: String,
+    /// The owners of its jobs. Empty for a free GPU, and for the fleet's own token.
+    user: String,
+}
+
+impl GpuGauges {
+    pub(super) fn new(to: &mut Registry) -> GpuGauges {
+        GpuGauges {
+            jobs: add(to, "gpu_jobs", "Trials that hold a GPU"),
+            load: add(to, "gpu_load_percent", "Load of a GPU"),
+            memory: add(to, "gpu_memory_used_bytes", "Memory in use on a GPU"),
+            idle: add(
+                to,
+                "gpu_idle_seconds",
+                "Time for which a GPU has been held without work",
+            ),
+        }
+    }
+
+    pub(super) fn set(&self, machines: &[MachineDocument]) {
+        for family in [&self.jobs, &self.load, &self.memory, &self.idle] {
+            family.clear();
+        }
+        for machine in machines {
+            for gpu in &machine.gpus {
+                let labels = GpuLabels {
+                    worker: escape_label(&machine.worker),
+                    device: escape_label(&gpu.device),
+                    user: escape_label(&gpu.owners("")),
+                };
+                for (family, value) in [
+                    (&self.jobs, Some(gpu.jobs.len() as i64)),
+                    (&self.load, gpu.load_percent.map(i64::from)),
+                    (&self.memory, gpu.memory_used_bytes.map(u64::cast_signed)),
+                    (&self.idle, gpu.idle_seconds.map(|seconds| seconds as i64)),
+                ] {
+                    if let Some(value) = value {
+                        family.get_or_create(&labels).set(value);
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! What is recorded of trials only for their users: how far a job has come, and which files a worker has found in place.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Cluster, Sweep, Trial};
+use crate::metric::{Point, is_system};
+use crate::origin::GitRevision;
+use crate::{Attempt, AttemptId, Digest};
+
+/// Stored with postcard, so it never changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Progress {
+    pub epoch: u64,
+    pub step: u64,
+}
+
+/// The user's folder as a worker has found it at the start of a trial. Stored with postcard, so it never changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeenFiles {
+    pub git: Option<GitRevision>,
+    /// The small files that the command names.
+    pub files: BTreeMap<String, Digest>,
+}
+
+/// By the number of the trial. Copies of the state share the maps.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Observed {
+    progress: Arc<BTreeMap<u32, (Attempt, Progress)>>,
+    files: Arc<BTreeMap<u32, Arc<SeenFiles>>>,
+}
+
+impl Progress {
+    /// That of the furthest point which the program itself has reported.
+    pub fn of(points: &[Point]) -> Option<Progress> {
+        let own = points.iter().filter(|point| !is_system(&point.key));
+        own.map(|point| Progress {
+            epoch: point.epoch as u64,
+            step: point.step,
+        })
+        .max()
+    }
+}
+
+impl Sweep {
+    /// How far the last attempt of a trial has come, unless the trial has evaluations that say so.
+    pub fn progress(&self, trial: &Trial) -> Option<Progress> {
+        let (attempt, progress) = self.named.observed.progress.get(&trial.number)?;
+        (*attempt == trial.attempt && trial.observations.is_empty()).then_some(*progress)
+    }
+
+    pub fn seen_files(&self, number: u32) -> Option<&SeenFiles> {
+        self.named.observed.files.get(&number).map(Arc::as_ref)
+    }
+}
+
+impl Cluster {
+    pub(super) fn record_progress(&mut self, jobs: Vec<(AttemptId, Progress)>) {
+        for (id, progress) in jobs {
+            if let Ok(sweep) = self.sweep_mut(id.trial.sweep) {
+                let new = (id.attempt, progress);
+                let known = Arc::make_mut(&mut sweep.named.observed.progress)
+                    .entry(id.trial.number)
+                    .or_insert(new);
+                *known = new.max(*known);
+            }
+        }
+    }
+
+    pub(super) fn record_seen_files(&mut self, id: AttemptId, seen: SeenFiles) {
+        if self.current(id).is_none() {
+            return;
+        }
+        if let Some(origin) = self.library.origins.get_mut(&id.trial.sweep) {
+            origin.git.clone_from(&seen.git);
+        }
+        if let Ok(sweep) = self.sweep_mut(id.trial.sweep) {
+            Arc::make_mut(&mut sweep.named.observed.files).insert(id.trial.number, Arc::new(seen));
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Collects the load of GPUs and the progress of jobs, and writes both to the log now and then. No decision depends on these readings.
+
+use std::collections::BTreeMap;
+
+use super::{Action, Leader, Pending, Time};
+use crate::cluster::{Day, GpuTime, MeasuredLoad, Progress};
+use crate::command::Command;
+use crate::order::GpuLoad;
+use crate::placement::gpu_share;
+use crate::{AttemptId, Cluster, Now, WorkerId};
+
+const LOADS_EVERY_MS: u64 = 60_000;
+const PROGRESS_EVERY_MS: u64 = 3_000;
+/// A heartbeat says nothing about a longer silence before it.
+const READING_MS_MAX: u64 = 15_000;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Readings {
+    /// When each worker has last sent the loads of its GPUs.
+    heard: BTreeMap<WorkerId, Now>,
+    /// Since when each held GPU is idle, by its device and its holder.
+    idle: BTreeMap<WorkerId, BTreeMap<(String, AttemptId), Now>>,
+    loads: BTreeMap<(Day, Option<String>), GpuTime>,
+    loads_written: Now,
+    progress: BTreeMap<AttemptId, Progress>,
+    progress_written: Now,
+}
+
+impl Readings {
+    pub(super) fn add_loads(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        id: WorkerId,
+        gpus: &[GpuLoad],
+    ) {
+        let earlier = self.idle.remove(&id).unwrap_or_default();
+        let Some(worker) = cluster.worker(id).filter(|_| !gpus.is_empty()) else {
+            return;
+        };
+        let last = self.heard.insert(id, time.now).unwrap_or(time.now);
+        let ms = time.now.since(last).min(READING_MS_MAX);
+        for (attempt, sweep, place) in cluster.running_on(worker) {
+            let devices = place.devices(&worker.info);
+            let measured = ms * u64::from(gpu_share(&sweep.spec).min(100));
+            for gpu in gpus
+                .iter()
+                .filter(|gpu| devices.contains(&gpu.device.as_str()))
+            {
+                let busy = measured * u64::from(gpu.load_percent.min(100)) / 100;
+                let key = (Day::of(time.wall), sweep.owner().map(str::to_owned));
+                self.loads.entry(key).or_default().add(GpuTime {
+                    held: 0,
+                    measured,
+                    busy,
+                });
+                if gpu.is_idle() {
+                    let key = (gpu.device.clone(), attempt);
+                    let since = earlier.get(&key).copied().unwrap_or(time.now);
+                    self.idle.entry(id).or_default().insert(key, since);
+                }
+            }
+        }
+    }
+
+    pub(super) fn forget(&mut self, worker: WorkerId) {
+        self.heard.remove(&worker);
+        self.idle.remove(&worker);
+    }
+
+    /// Trials of a search for an objective show their evaluations instead.
+    pub(super) fn add_progress(&mut self, cluster: &Cluster, id: AttemptId, progress: Progress) {
+        let Some(sweep) = cluster.sweep(id.trial.sweep) else {
+            return;
+        };
+        let spec = &sweep.spec;
+        let is_job =
+            spec.program.is_some() && (spec.search.is_none() || spec.objective.metric.is_empty());
+        let Some(trial) = is_job.then(|| sweep.trial(id.trial.number)).flatten() else {
+            return;
+        };
+        // Steps are only shown before the first epoch, and for a program that counts steps.
+        let shows_steps =
+            progress.epoch == 0 || spec.program.iter().any(|program| program.by_steps);
+        let is_news =
+            |known: Progress| known < progress && (shows_steps || known.epoch < progress.epoch);
+        if trial.observations.is_empty() && sweep.progress(&trial).is_none_or(is_news) {
+            let known = self.progress.entry(id.without_member()).or_insert(progress);
+            *known = progress.max(*known);
+        }
+    }
+}
+
+impl Leader {
+    /// For how long an attempt has held a GPU without work, as far as this leader has seen.
+    pub fn idle_ms(
+        &self,
+        now: Now,
+        worker: WorkerId,
+        device: &str,
+        holder: AttemptId,
+    ) -> Option<u64> {
+        let since = self
+            .readings
+            .idle
+            .get(&worker)?
+            .get(&(device.to_owned(), holder))?;
+        Some(now.since(*since))
+    }
+
+    /// The loads that are not in the log yet.
+    pub(crate) fn unwritten_loads(&self) -> Vec<MeasuredLoad> {
+        let loads = self.readings.loads.iter();
+        loads
+            .map(|((day, user), time)| MeasuredLoad {
+                day: *day,
+                user: user.clone(),
+                time: *time,
+            })
+            .collect()
+    }
+
+    /// The readings of work that has ended are written at once, because the coordinator of `bonfire run` ends with that work.
+    pub(super) fn write_readings(&mut self, time: Time, cluster: &Cluster) -> Option<Action> {
+        let mut commands = Vec::new();
+        let is_due = time.now.since(self.readings.loads_written) >= LOADS_EVERY_MS;
+        if !self.readings.loads.is_empty() && (is_due || !cluster.has_held_gpus()) {
+            commands.push(Command::RecordGpuLoads {
+                loads: self.unwritten_loads(),
+                at: time.wall,
+            });
+            self.readings.loads.clear();
+            self.readings.loads_written = time.now;
+        }
+        let readings = &mut self.readings;
+        let is_due = time.now.since(readings.progress_written) >= PROGRESS_EVERY_MS;
+        if readings
+            .progress
+            .keys()
+            .any(|id| is_due || cluster.current(*id).is_none())
+        {
+            commands.push(Command::RecordProgress(
+                std::mem::take(&mut readings.progress).into_iter().collect(),
+            ));
+            readings.progress_written = time.now;
+        }
+        (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
+    }
+}

@@ -1,0 +1,202 @@
+//! Each machine with its GPUs: who holds a GPU, and whether the GPU works.
+
+use serde::{Deserialize, Serialize};
+
+use super::{WorkerDocument, closed_workers, lost_workers, workers};
+use crate::hold::HoldKind;
+use crate::placement::GPU_MODEL;
+use crate::{AttemptId, Cluster, Leader, Now};
+
+/// An entry of `GET /v1/fleet/machines`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct MachineDocument {
+    pub worker: String,
+    pub state: String,
+    pub reason: Option<String>,
+    pub gpus: Vec<GpuCell>,
+    /// The slots without a GPU, how many of these slots are in use, and by whom.
+    pub slots: u32,
+    pub slots_used: u32,
+    pub jobs: Vec<JobOnMachine>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct GpuCell {
+    pub device: String,
+    pub model: Option<String>,
+    pub state: GpuState,
+    /// Several jobs may share a GPU.
+    pub jobs: Vec<JobOnMachine>,
+    /// Of the whole GPU. `None` if the driver does not say, or the worker is silent.
+    pub load_percent: Option<u32>,
+    pub memory_used_bytes: Option<u64>,
+    pub memory_bytes: Option<u64>,
+    /// For how long the GPU has been held without work.
+    pub idle_seconds: Option<f64>,
+    /// Why no further trial starts on this GPU.
+    pub set_aside: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GpuState {
+    Busy,
+    Idle,
+    /// A job holds the GPU, and the load is unknown.
+    Held,
+    Free,
+    SetAside,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct JobOnMachine {
+    pub trial: String,
+    /// `None` for the fleet's own token.
+    pub owner: Option<String>,
+}
+
+impl GpuState {
+    pub fn name(self) -> &'static str {
+        match self {
+            GpuState::Busy => "busy",
+            GpuState::Idle => "idle",
+            GpuState::Held => "held",
+            GpuState::Free => "free",
+            GpuState::SetAside => "set-aside",
+        }
+    }
+}
+
+impl GpuCell {
+    /// The owners of the jobs, joined by commas. `fleet` stands for the fleet's own token.
+    pub fn owners(&self, fleet: &str) -> String {
+        let mut owners: Vec<&str> = self
+            .jobs
+            .iter()
+            .map(|job| job.owner.as_deref().unwrap_or(fleet))
+            .collect();
+        owners.sort_unstable();
+        owners.dedup();
+        owners.join(",")
+    }
+
+    fn add_job(&mut self, job: JobOnMachine, is_idle: Option<bool>, idle_ms: u64) {
+        self.jobs.push(job);
+        self.state = match is_idle {
+            Some(true) => GpuState::Idle,
+            Some(false) => GpuState::Busy,
+            None => GpuState::Held,
+        };
+        if self.state == GpuState::Idle {
+            self.idle_seconds = Some(self.idle_seconds.unwrap_or(0.0).max(idle_ms as f64 / 1e3));
+        }
+    }
+}
+
+/// In the order of their names, in which `node9` comes before `node10`.
+pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocument> {
+    let mut all = Vec::new();
+    for (worker, document) in cluster.workers().zip(workers(cluster, Some(leader))) {
+        let mut machine = without_jobs(&document);
+        let idle_ms = |device, holder: AttemptId| {
+            leader
+                .idle_ms(now, worker.id(), device, holder)
+                .unwrap_or(0)
+        };
+        for (id, sweep, place) in cluster.running_on(worker) {
+            let job = JobOnMachine {
+                trial: sweep.label_of(id.trial.number),
+                owner: sweep.owner().map(str::to_owned),
+            };
+            for device in place.devices(&worker.info) {
+                if let Some(cell) = machine.gpus.iter_mut().find(|cell| cell.device == device) {
+                    let load = document.gpus.iter().find(|load| load.device == device);
+                    cell.add_job(
+                        job.clone(),
+                        load.map(|load| load.is_idle()),
+                        idle_ms(device, id),
+                    );
+                } else {
+                    machine.jobs.push(job.clone());
+                }
+            }
+            let devices = place
+                .slot_ids()
+                .filter_map(|id| document.devices.get(usize::from(id.slot.0)));
+            machine.slots_used += devices.filter(|device| *device == "cpu").count() as u32;
+        }
+        all.push(machine);
+    }
+    all.extend(lost_workers(cluster, leader).iter().map(without_jobs));
+    all.extend(
+        closed_workers(cluster, Some(leader))
+            .iter()
+            .map(without_jobs),
+    );
+    all.sort_by_cached_key(|machine| sort_key(&machine.worker));
+    all
+}
+
+fn sort_key(name: &str) -> Vec<(Option<u64>, String)> {
+    let runs = name
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+    runs.map(String::from_utf8_lossy)
+        .map(|run| (run.parse().ok(), run.into_owned()))
+        .collect()
+}
+
+fn without_jobs(worker: &WorkerDocument) -> MachineDocument {
+    let (cpus, mut gpus): (Vec<&String>, Vec<&String>) =
+        worker.devices.iter().partition(|device| *device == "cpu");
+    gpus.dedup();
+    MachineDocument {
+        worker: worker.worker.clone(),
+        state: worker.state.clone(),
+        reason: worker.reason.clone(),
+        gpus: gpus
+            .into_iter()
+            .map(|device| cell(worker, device))
+            .collect(),
+        slots: cpus.len() as u32,
+        slots_used: 0,
+        jobs: Vec::new(),
+    }
+}
+
+fn cell(worker: &WorkerDocument, device: &str) -> GpuCell {
+    // A GPU that only one sweep avoids is free for all other sweeps.
+    let mut holds = worker
+        .set_aside
+        .iter()
+        .filter(|hold| hold.state != HoldKind::Avoided.name());
+    let own = holds
+        .find(|hold| hold.device.as_deref() == Some(device))
+        .map(|hold| (&hold.state, &hold.reason));
+    let whole = (worker.state != "ready").then_some((&worker.state, &worker.reason));
+    let set_aside = own.or(whole).map(|(state, reason)| match reason {
+        Some(reason) => format!("{state}: {reason}"),
+        None => state.clone(),
+    });
+    let load = worker.gpus.iter().find(|load| load.device == device);
+    let memory = load.filter(|load| load.memory_bytes > 0);
+    GpuCell {
+        device: device.to_owned(),
+        model: worker
+            .labels
+            .get(&format!("device.{device}.model"))
+            .or(worker.labels.get(GPU_MODEL))
+            .cloned(),
+        state: if set_aside.is_some() {
+            GpuState::SetAside
+        } else {
+            GpuState::Free
+        },
+        jobs: Vec::new(),
+        load_percent: load.map(|load| load.load_percent),
+        memory_used_bytes: memory.map(|load| load.memory_used_bytes),
+        memory_bytes: memory.map(|load| load.memory_bytes),
+        idle_seconds: None,
+        set_aside,
+    }
+}

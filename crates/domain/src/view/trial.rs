@@ -1,0 +1,99 @@
+//! The documents of a trial and of its checkpoints.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ArtifactDocument, AttemptDocument, TrialRow, artifacts_of, attempts, time_text, trial_row,
+};
+use crate::cluster::{Sweep, Trial};
+use crate::{Cluster, TrialId};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CheckpointDocument {
+    pub checkpoint: String,
+    pub trial: String,
+    pub step: u64,
+    pub epoch: u64,
+    pub value: Option<f64>,
+    pub bytes: u64,
+    pub written: String,
+    pub manifest: Option<String>,
+    pub chunks: Vec<String>,
+}
+
+/// `trial show ID -o json`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TrialDocument {
+    #[serde(flatten)]
+    pub row: TrialRow,
+    pub exact: bool,
+    pub attempt_history: Vec<AttemptDocument>,
+    pub checkpoints: Vec<CheckpointDocument>,
+    /// The spec with the trial's parameters filled in.
+    pub spec: serde_json::Value,
+    /// Whether the values in its `env`, and its `files`, are kept from this reader.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub env_hidden: bool,
+    pub dataset: Option<String>,
+    /// The program and the arguments of its last start. `$BONFIRE_RESUME` stands for the path of a checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<Vec<String>>,
+    /// Digest of the archive of the files that the trial's program was run with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<String>,
+    /// Digest of the container image of the trial's program.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    /// Attached files by name.
+    #[serde(default)]
+    pub artifacts: Vec<ArtifactDocument>,
+}
+
+/// A trial's checkpoints, oldest first.
+pub fn checkpoints(sweep: &Sweep, trial: &Trial) -> Vec<CheckpointDocument> {
+    let label = sweep.label_of(trial.number);
+    trial
+        .checkpoints
+        .iter()
+        .map(|c| CheckpointDocument {
+            checkpoint: format!("{label}@{}", c.step),
+            trial: label.clone(),
+            step: c.step,
+            epoch: c.epoch,
+            value: c.value,
+            bytes: c.blobs().map(|b| b.bytes).sum(),
+            written: time_text(c.written),
+            manifest: c.manifest.map(|m| m.digest.hex()),
+            chunks: c.chunks.iter().map(|b| b.digest.hex()).collect(),
+        })
+        .collect()
+}
+
+pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
+    let sweep = cluster.sweep(id.sweep)?;
+    let trial = sweep.trial(id.number)?;
+    let spec = sweep
+        .spec_of(&trial)
+        .with_parameters(&trial.parameters)
+        .ok();
+    let program = sweep.spec.program.as_ref();
+    let archive = program.and_then(|program| program.archive);
+    Some(TrialDocument {
+        row: trial_row(sweep, &trial),
+        exact: trial.exact,
+        env_hidden: false,
+        attempt_history: attempts::attempts(sweep, &trial),
+        checkpoints: checkpoints(sweep, &trial),
+        spec: spec.map_or(serde_json::Value::Null, |mut spec| {
+            spec.tracking.notify.url = crate::spec::hidden_address(&spec.tracking.notify.url);
+            spec.resolved()
+        }),
+        dataset: sweep.dataset.map(|d| d.hex()),
+        command: attempts::last_command(sweep, &trial),
+        files: archive.map(|archive| archive.digest.hex()),
+        image: program.and_then(|program| program.image_digest.clone()),
+        artifacts: artifacts_of(cluster, id, &BTreeMap::new()),
+    })
+}
