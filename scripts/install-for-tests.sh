@@ -81,6 +81,7 @@ optional ip iproute2 ''
 if [ "$scope" = all ]; then
   BONFIRE_PYTHON=package scripts/python.sh -c ''
   has chromium-browser || has google-chrome || optional chromium chromium ''
+  optional tmux tmux tmux
   optional initdb postgresql postgresql
   optional mariadbd mariadb-server ''
   optional nats-server nats-server ''

@@ -6,9 +6,11 @@ use std::path::Path;
 
 use bonfire_client::Error;
 use bonfire_client::dataset::feature::View;
-use bonfire_client::sweep::old_rows;
 use bonfire_client::sweep::spec_file::{SpecFile, problems_failure};
-use bonfire_domain::spec::{BrokenRule, DeploymentSpec, FileKind, check_file, json_schema};
+use bonfire_client::sweep::{old_rows, pipeline};
+use bonfire_domain::spec::{
+    BrokenRule, DeploymentSpec, FileKind, check_file, json_schema, split_documents,
+};
 use serde::Serialize;
 
 use self::dataset_file::DatasetFile;
@@ -27,6 +29,7 @@ enum File {
     Dataset(Box<DatasetFile>),
     FeatureView(Box<View>),
     Sweep(Box<SpecFile>),
+    Pipeline(Vec<SpecFile>),
     Deployment(Box<DeploymentSpec>),
 }
 
@@ -35,6 +38,9 @@ impl File {
     fn read(args: &SpecArgs) -> Result<File, Error> {
         let path = args.path();
         let text = spec::read_text(args)?;
+        if split_documents(&text).len() > 1 {
+            return pipeline::read(path, text, &args.overrides).map(File::Pipeline);
+        }
         let failure = |problems: Vec<_>| problems_failure(&problems, path, &text);
         let kind = FileKind::of(&text).map_err(failure)?;
         let file = match kind {
@@ -96,6 +102,10 @@ pub async fn apply(global: &Global, args: &Apply) -> Outcome {
             in_use::check_view_change(&link.api(), &view).await?;
             dataset::feature::apply(&link, &view).await
         }
+        File::Pipeline(_) => Err(
+            Error::invalid(format!("{} has several specs", path.display()))
+                .hint("run a pipeline with bonfire run FILE --resume"),
+        ),
         File::Sweep(mut file) => submit_once(global, &mut file).await,
         File::Deployment(spec) => deployment::deploy(global, path, &spec).await,
     }
@@ -140,6 +150,16 @@ pub async fn validate(global: &Global, args: &Validate) -> Outcome {
         }
         _ if args.rehearse => {
             Err(Error::invalid("--rehearse is for sweeps with a command").hint("leave it out"))
+        }
+        File::Pipeline(mut files) => {
+            crate::sweep::pipeline::validate(global, &mut files).await?;
+            print_valid(
+                args,
+                &files
+                    .iter()
+                    .map(|file| file.spec.resolved())
+                    .collect::<Vec<_>>(),
+            )
         }
         File::Dataset(file) => print_valid(args, &file.resolved()),
         File::FeatureView(view) => print_valid(args, &view),

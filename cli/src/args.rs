@@ -25,7 +25,7 @@ use bonfire_client::text::parse_duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub use attach::{ConsoleArgs, Exec, Forward};
-pub use checkpoint::{CheckpointCommand, ExportWeights, WeightsFormat};
+pub use checkpoint::{CheckpointCommand, ExportWeights, NamedCheckpoint, WeightsFormat};
 pub use dataset::{AddFiles, DatasetCommand, DiffDatasets, ReadingArgs, UpdateDataset};
 pub use deployment::{Apply, DeploymentCommand};
 pub use feature::FeatureCommand;

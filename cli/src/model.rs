@@ -7,7 +7,7 @@ pub mod deploy;
 mod diff;
 mod evaluate;
 mod explain;
-mod export;
+pub mod export;
 pub mod in_use;
 mod jackknife;
 mod mistakes;

@@ -5,9 +5,11 @@ mod console;
 pub mod edit;
 pub mod export;
 pub mod foreground;
+mod hand_over;
 pub mod importance;
 pub mod init;
 pub mod logs;
+pub mod pipeline;
 pub mod plot;
 pub mod preview;
 pub mod refit;
@@ -47,6 +49,7 @@ const CANCELLED_MAX: Duration = Duration::from_secs(5);
 
 pub async fn run(global: &Global, command: &SweepCommand) -> Outcome {
     match command {
+        SweepCommand::HandOver { step } => hand_over::run(step).await,
         SweepCommand::Submit(args) => run::submit(global, args).await,
         SweepCommand::Preview(args) => preview::run(global, args).await,
         SweepCommand::List(args) => list(global, args).await,
@@ -182,6 +185,7 @@ async fn show(global: &Global, selector: &str) -> Outcome {
     if let Some(git) = document.origin.as_ref().and_then(|o| o.git.as_ref()) {
         facts.push(("commit", revision(git)));
     }
+    facts.extend(document.step.iter().flat_map(pipeline::neighbours));
     for change in &document.history {
         let what = format!("{} by {}", change.what, change.by);
         facts.push(("", format!("{what}, {}", table::short_time(&change.time))));

@@ -307,6 +307,26 @@ pub mod mlflow {
     }
 }
 
+/// An entry of `POST /v1/steps`: a canonical spec that a client has completed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StepBody {
+    /// Repeating a request with the same numbers returns the same sweeps.
+    pub request: u64,
+    pub name: String,
+    pub spec: String,
+    pub dataset: Option<bonfire_domain::Digest>,
+    pub origin: bonfire_domain::origin::Origin,
+}
+
+/// `POST /v1/steps/NAME/rows`: what the hand-over job of a step has imported, and the canonical spec that the job has completed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StepRows {
+    /// The digest of the spec from which the job has begun.
+    pub before: bonfire_domain::Digest,
+    pub spec: String,
+    pub dataset: bonfire_domain::Digest,
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

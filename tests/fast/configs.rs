@@ -62,7 +62,10 @@ fn the_sweeps_in_the_manual_load() {
     for page in tree::files().iter().filter(|file| is_page(&file.path)) {
         let blocks = page.text.split("```yaml\n");
         let blocks = blocks.filter_map(|rest| rest.split("```").next());
-        for text in blocks.filter(|text| text.starts_with("kind: sweep\n")) {
+        for text in blocks
+            .filter(|text| text.starts_with("kind: sweep\n"))
+            .flat_map(|text| text.split("---\n"))
+        {
             assert_eq!(check(text.as_bytes(), &[]).err(), None, "{}", page.path);
             count += 1;
         }

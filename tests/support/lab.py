@@ -95,9 +95,13 @@ class Lab(Fleet):
         return dict(line.partition("=")[::2] for line in lines)
 
 
+def build_stand_in(folder: Path) -> None:
+    subprocess.run(["cc", "-std=gnu2x", "-shared", "-fPIC", STAND_IN, "-o", folder / "libnvidia-ml.so.1"], check=True)
+
+
 @contextmanager
 def open_lab(folder: Path) -> Iterator[Lab]:
-    subprocess.run(["cc", "-std=gnu2x", "-shared", "-fPIC", STAND_IN, "-o", folder / "libnvidia-ml.so.1"], check=True)
+    build_stand_in(folder)
     (folder / "job.sh").write_text(PROGRAM)
     lab = Lab(folder / "fleet")
     try:

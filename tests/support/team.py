@@ -1,13 +1,17 @@
 """A fleet with several people, each with a token and a folder."""
 
+import json
 import os
 import shutil
 import subprocess
 import tempfile
+import urllib.error
+import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
 
 from support.fleet import Fleet
+from support.lab import build_stand_in
 from support.waiting import wait_until
 
 
@@ -22,6 +26,34 @@ class Team(Fleet):
         words = self.worker_words(self.folder / name, self.address, **usual | settings)
         process = self.spawn(name, *words, launcher=[*launcher, self.binary])
         wait_until(lambda: name in self.run("fleet", "list"), process=process, details=self.logs)
+
+    def start_gpu_worker(self, name, loads):
+        """A worker with a GPU of the stand-in for each load."""
+        if not (self.folder / "libnvidia-ml.so.1").exists():
+            build_stand_in(self.folder)
+        (self.folder / f"{name}-faults").mkdir()
+        for number, load in enumerate(loads):
+            self.set_load(name, number, load)
+        variables = {"LD_LIBRARY_PATH": str(self.folder), "STAND_IN_GPUS": ",".join(["80"] * len(loads))}
+        variables |= {"STAND_IN_FAULTS": str(self.folder / f"{name}-faults"), "PATH": os.environ["PATH"]}
+        words = self.worker_words(self.folder / name, self.address, name=name)
+        words.remove("--gpus=none")
+        process = self.spawn(name, *words, f"--labels=name={name}", environment=variables)
+        wait_until(lambda: name in self.run("fleet", "list"), process=process, details=self.logs)
+
+    def set_load(self, worker, gpu, percent):
+        (self.folder / f"{worker}-faults/GPU-{gpu}a.load").write_text(str(percent))
+
+    def request(self, who, path, body=None):
+        """The status and the text of the response. With a body, the method is POST."""
+        token = (self.folder / f"{who}.token").read_text().strip() if who else self.token
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        data = None if body is None else json.dumps(body).encode()
+        try:
+            response = urllib.request.urlopen(urllib.request.Request(self.url + path, data, headers))
+        except urllib.error.HTTPError as error:
+            response = error
+        return response.status, response.read().decode()
 
     def start(self, who, *words, env=None, **options):
         token = (self.folder / f"{who}.token").read_text().strip()

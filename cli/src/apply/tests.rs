@@ -35,6 +35,7 @@ fn resolved(text: &str) -> Value {
     match read(text).unwrap() {
         File::Dataset(file) => json!(file.resolved()),
         File::FeatureView(view) => json!(view),
+        File::Pipeline(_) => panic!("the text has several specs"),
         File::Sweep(file) => file.spec.resolved(),
         File::Deployment(spec) => json!(spec.resolved()),
     }

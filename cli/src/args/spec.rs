@@ -70,6 +70,9 @@ pub struct WorkArgs {
     /// Name of the sweep, which gets a random suffix; the same as --set name=NAME
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
+    /// Start only when this sweep has succeeded; may be repeated
+    #[arg(long, value_name = "SWEEP", value_delimiter = ',')]
+    pub after: Vec<String>,
     /// Run in this folder (for a spec: in its folder) with the variables of this shell, and upload nothing; the same as --set workdir=here
     #[arg(long)]
     here: bool,

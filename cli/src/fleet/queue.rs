@@ -82,7 +82,13 @@ fn describe(queue: &QueueDocument) -> String {
                 ("user", Left, &|one| user(&one.owner)),
                 ("gpus", Right, &|one| one.gpus.to_string()),
                 ("priority", Right, &|one| one.priority.to_string()),
-                ("position", Right, &|one| one.position.to_string()),
+                ("position", Right, &|one| {
+                    if one.after.is_empty() {
+                        one.position.to_string()
+                    } else {
+                        "-".to_owned()
+                    }
+                }),
                 ("submitted", Left, &|one| table::short_time(&one.submitted)),
             ],
         );

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use bonfire_client::{Error, ErrorKind, cannot_write, documents};
+use bonfire_client::{Client, Error, ErrorKind, cannot_write, documents};
 use bonfire_data::ModelColumns;
 use bonfire_domain::checkpoint::CheckpointPart;
 use bonfire_domain::description::{ModelDescription, ModelFormat};
@@ -62,7 +62,7 @@ pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
 }
 
 /// The registered model that is meant, if one is. With `--best`, a sweep of the same name comes first.
-async fn registered(link: &Link, args: &ExportWeights) -> Result<Option<TrainedModel>, Error> {
+async fn registered(link: &Client, args: &ExportWeights) -> Result<Option<TrainedModel>, Error> {
     let name = &args.of.checkpoint;
     let model = name.split('@').next().unwrap_or(name);
     if name.contains('/') || matches!(model, "last" | "best") {
@@ -79,7 +79,7 @@ async fn registered(link: &Link, args: &ExportWeights) -> Result<Option<TrainedM
 
 /// Returns the name of the model, and the path of its description. The files of a program have none.
 async fn export_registered(
-    link: &Link,
+    link: &Client,
     args: &ExportWeights,
     mut trained: TrainedModel,
 ) -> Result<(String, Option<PathBuf>), Error> {
@@ -107,8 +107,8 @@ async fn export_registered(
 }
 
 /// As [`export_registered`].
-async fn export_checkpoint(
-    link: &Link,
+pub async fn export_checkpoint(
+    link: &Client,
     args: &ExportWeights,
 ) -> Result<(String, Option<PathBuf>), Error> {
     let document = documents::checkpoint(&link.fleet, &args.of.checkpoint, args.of.best).await?;
@@ -144,7 +144,7 @@ async fn export_checkpoint(
 
 /// Writes the weights and their description. Returns the path of the description.
 async fn write_model(
-    link: &Link,
+    link: &Client,
     args: &ExportWeights,
     mut description: ModelDescription,
     weights: Weights<'_>,
@@ -209,7 +209,7 @@ async fn write_model(
 }
 
 impl Weights<'_> {
-    async fn read(self, link: &Link) -> Result<Bytes, Error> {
+    async fn read(self, link: &Client) -> Result<Bytes, Error> {
         match self {
             Weights::Whole(weights) => Ok(weights),
             Weights::InCheckpoint(of, part) => Ok(weights::read(link, of, part).await?.into()),

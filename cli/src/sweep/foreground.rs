@@ -37,6 +37,8 @@ pub struct Foreground {
     pub signals: Signals,
     /// Whether the sweep is a command without a spec.
     pub is_job: bool,
+    /// Further sweeps that this command needs. They and their predecessors are not paused when its workers start.
+    pub kept: Vec<String>,
     local: LocalArgs,
     workers: Option<Workers>,
     /// The file with the pools of the coordinator in this process. `workers` then only reserves the data directory.
@@ -73,6 +75,8 @@ pub enum EndReason {
     Detached,
     /// It is in the state `running`, but there are no workers, and no command will start some.
     Idle,
+    /// It waits for a predecessor that will not succeed without a user.
+    Blocked,
 }
 
 impl Ending {
@@ -81,7 +85,7 @@ impl Ending {
         match self.why {
             EndReason::Ended if self.document.state == SweepStatus::Completed => Exit::Done,
             EndReason::Detached | EndReason::Idle => Exit::Done,
-            EndReason::Ended | EndReason::Paused => Exit::Failed,
+            EndReason::Ended | EndReason::Paused | EndReason::Blocked => Exit::Failed,
         }
     }
 }
@@ -145,6 +149,7 @@ impl Foreground {
             link,
             signals,
             is_job: false,
+            kept: Vec::new(),
             local,
             workers: None,
             pools: pools.map(Path::to_owned),
@@ -218,9 +223,15 @@ impl Foreground {
             && self.link.lacks_workers().await?
             && let Some(mut workers) = self.link.reserve_workers()
         {
-            for row in documents::sweeps(fleet).await? {
-                let would_run = row.state == SweepStatus::Running && !row.external;
-                let is_kept = Some(row.sweep.as_str()) == keep;
+            let rows = documents::sweeps(fleet).await?;
+            let kept = super::pipeline::with_ancestors(
+                &rows,
+                self.kept.iter().map(String::as_str).chain(keep),
+            );
+            for row in &rows {
+                let waits = row.step.iter().any(|step| step.waits);
+                let would_run = row.state == SweepStatus::Running && !row.external && !waits;
+                let is_kept = kept.contains(row.sweep.as_str());
                 if would_run && !is_kept && !self.link.is_sweep_locked(&row.sweep) {
                     documents::control(fleet, &row.sweep, SweepAction::SetAside).await?;
                     let flags = self.link.flags();
@@ -263,7 +274,7 @@ impl Foreground {
             if let Some(watch) = following.followed.watch(&self.link.fleet).await?
                 && let Some(why) = self.watch(watch, &mut following, &mut display).await?
             {
-                if why != EndReason::Detached {
+                if !matches!(why, EndReason::Detached | EndReason::Blocked) {
                     self.show_last_lines(sweep, &display).await;
                 }
                 match documents::sweep(&self.link.fleet, sweep).await {
@@ -327,8 +338,8 @@ impl Foreground {
                 failure = worker_failure(&mut self.workers) => return Err(failure),
                 Some(line) = next_line(&mut self.log) => display.log(&line.trial, &line.text),
                 _ = poll.tick() => match self.refresh(following, display).await {
-                    Ok(true) => return Ok(Some(EndReason::Idle)),
-                    Ok(false) => {}
+                    Ok(Some(why)) => return Ok(Some(why)),
+                    Ok(None) => {}
                     Err(failure) if failure.kind == ErrorKind::Unreachable => return Ok(None),
                     Err(failure) => return Err(failure),
                 },
@@ -338,6 +349,7 @@ impl Foreground {
                     };
                     display.show(&progress);
                     match (&progress.state, progress.count(TrialState::Running)) {
+                        (SweepStatus::Running, 0) if progress.is_blocked => return Ok(Some(EndReason::Blocked)),
                         (SweepStatus::Running, 0) if awaits_owner(progress.reason.as_deref()) => return Ok(Some(EndReason::Paused)),
                         (SweepStatus::Running, _) | (SweepStatus::Paused, 1..) => {}
                         (SweepStatus::Paused, 0) => return Ok(Some(EndReason::Paused)),
@@ -348,7 +360,7 @@ impl Foreground {
         }
     }
 
-    /// Shows the current state, and checks that there are workers. Returns true if this command only watches the sweep, and it is idle.
+    /// Shows the current state, and checks that there are workers. Returns why the sweep is no longer followed, if it is idle or blocked.
     ///
     /// # Errors
     /// The coordinator does not answer, or the pools of this command bring no workers.
@@ -356,21 +368,24 @@ impl Foreground {
         &mut self,
         following: &mut Following<'_>,
         display: &mut Display,
-    ) -> Result<bool, Error> {
+    ) -> Result<Option<EndReason>, Error> {
         let progress = following.followed.get(&self.link.fleet).await?;
         display.show(&progress);
+        if progress.is_blocked {
+            return Ok(Some(EndReason::Blocked));
+        }
         if progress.state == SweepStatus::Running {
             // The command that had the workers may have ended.
             if following.interrupt == Interrupt::Pause {
                 self.start_workers(Some(following.followed.sweep)).await?;
             } else if self.is_idle(following.followed.sweep).await? {
-                return Ok(true);
+                return Ok(Some(EndReason::Idle));
             } else {
                 self.link.share();
             }
         }
         self.check_workers(following.followed.sweep).await?;
-        Ok(false)
+        Ok(None)
     }
 
     /// Handles the first Ctrl-C.

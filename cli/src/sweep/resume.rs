@@ -22,9 +22,9 @@ use crate::sweep::foreground::{Ending, Foreground};
 use crate::sweep::{edit, run, spec, validate};
 
 /// A sweep with the same spec, except for some limits, the priority, the ranges of parameters and `search.confirm`.
-struct Match {
-    row: SweepRow,
-    spec: Spec,
+pub(super) struct Match {
+    pub row: SweepRow,
+    pub spec: Spec,
     /// The dataset version that the sweep uses.
     dataset: Option<Digest>,
     /// The limits that are different in the file. Empty if the specs are equal.
@@ -32,6 +32,17 @@ struct Match {
     /// If more than limits differ: the edit that gives the sweep the search of the file.
     edits: Option<Vec<(String, String)>>,
     steering: Steering,
+}
+
+impl Match {
+    /// Whether the file asks for more or other trials than the sweep has.
+    pub fn adds_work(&self) -> bool {
+        !self.limits.is_empty() || self.edits.iter().any(|edits| !edits.is_empty())
+    }
+
+    pub fn lowers_limits(&self) -> bool {
+        !self.limits.is_empty() && self.limits.raise(&self.spec).is_err()
+    }
 }
 
 /// Continues the newest sweep with the same spec. It first gets raised limits, and another priority or number of parallel trials.
@@ -50,19 +61,29 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, E
         let hint = "run it without --resume, or see bonfire sweep list; a sweep that was edited, or that another token has submitted, continues with bonfire sweep resume";
         return Err(Error::not_found(text).hint_command(hint));
     };
+    let row = update(front, file, matched).await?;
+    run::continue_sweep(front, &row).await
+}
+
+/// Gives a sweep the limits and the search of the file.
+pub(super) async fn update(
+    front: &mut Foreground,
+    file: &SpecFile,
+    matched: Match,
+) -> Result<SweepRow, Error> {
     let name = matched.row.sweep.clone();
     if has_other_files(file, &matched.spec)? {
         hint(&format!(
             "{name} continues with its original files; to use the changed ones, leave out --resume"
         ));
     }
+    let is_same = !matched.adds_work();
     let mut edits = matched.edits.unwrap_or_default();
-    let is_same = matched.limits.is_empty() && edits.is_empty();
     if !is_same || is_open(&matched.row) {
         front.use_pools_of(&name).await?;
     }
     if is_same && (matched.steering.edits.is_empty() || !is_open(&matched.row)) {
-        return run::continue_sweep(front, &matched.row).await;
+        return Ok(matched.row);
     }
     let raised = matched.limits.raise(&matched.spec);
     raised.map_err(|problem| {
@@ -85,8 +106,7 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, E
     edits.extend(matched.steering.edits);
     let changed = change(&front.link, &name, limits, edits).await;
     changed.map_err(|failure| failure.context(&name))?;
-    let row = documents::find_sweep(&front.link.fleet, &name).await?;
-    run::continue_sweep(front, &row).await
+    documents::find_sweep(&front.link.fleet, &name).await
 }
 
 /// Gives a sweep new limits and edits it: both or neither.
@@ -133,7 +153,7 @@ pub async fn find_exact(
 }
 
 /// Whether the files of a program have changed since its sweep was submitted.
-fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Error> {
+pub(super) fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Error> {
     let Some(program) = &stored.program else {
         return Ok(false);
     };
@@ -147,13 +167,22 @@ fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Error> {
 /// The newest sweep with the same spec, or else the newest one with other limits, or else with another search.
 async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, Error> {
     let rows = own::sweeps(&front.link.fleet).await?;
+    find_among(front, file, &rows).await
+}
+
+/// Like [`find`]. `rows`: oldest first.
+pub(super) async fn find_among(
+    front: &mut Foreground,
+    file: &SpecFile,
+    rows: &[SweepRow],
+) -> Result<Option<Match>, Error> {
     let Some(written) = file.written() else {
         return Ok(None);
     };
     let mut matches = Vec::new();
     let mut manifests = BTreeMap::new();
-    let is_candidate = |row: &SweepRow| row.sweep.starts_with(&file.spec.name);
-    for row in rows.into_iter().rev().filter(is_candidate) {
+    let is_candidate = |row: &&SweepRow| row.sweep.starts_with(&file.spec.name);
+    for row in rows.iter().rev().filter(is_candidate).cloned() {
         matches.extend(compare(front, file, &written, row, &mut manifests).await?);
     }
     if !matches.is_empty() {
@@ -180,11 +209,17 @@ async fn compare(
     let Ok(spec) = Spec::from_canonical(&text) else {
         return Ok(None); // it was written by a later release
     };
-    let stored_dataset = spec.data.as_ref().and_then(|d| d.dataset.rsplit_once('@'));
+    let stored_dataset = spec
+        .data
+        .as_ref()
+        .filter(|_| !spec.awaits_rows())
+        .and_then(|d| d.dataset.rsplit_once('@'));
     let names = file.training_dataset_names(row.owner.as_deref());
     let (mut wanted, dataset) = match stored_dataset {
         None if names.is_empty() => (file.spec.clone(), None),
-        Some((stored, version)) if names.iter().any(|name| name == stored) => {
+        Some((stored, version))
+            if file.spec.awaits_rows() || names.iter().any(|name| name == stored) =>
+        {
             let manifest = documents::version_manifest(fleet, stored, Some(version)).await?;
             // The version of trees decides which columns are left out.
             let mut written = file.spec.clone();

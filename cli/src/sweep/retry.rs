@@ -82,15 +82,25 @@ async fn corrected_spec(
         _ => return Ok(None),
     };
     let read = |spec| {
-        spec::read(&SpecArgs {
+        spec::read_all(&SpecArgs {
             spec,
             overrides: args.overrides.clone(),
         })
     };
     let file = match &args.spec {
-        Some(path) => read(path.clone())?,
+        Some(path) => {
+            let mut files = read(path.clone())?;
+            if files.len() > 1 {
+                files.retain(|file| file.spec.name == stored.name);
+            }
+            files.pop().ok_or_else(|| {
+                Error::invalid(format!("{} has no step {}", path.display(), stored.name))
+            })?
+        }
         None => {
-            let files = yaml_files(Path::new(".")).filter_map(|path| read(path).ok());
+            let files = yaml_files(Path::new("."))
+                .filter_map(|path| read(path).ok())
+                .flatten();
             let named =
                 files.filter(|file| file.spec.name == stored.name && file.spec.program.is_some());
             only_spec(named.collect(), sweep, &stored.name)?
@@ -101,6 +111,11 @@ async fn corrected_spec(
         let text = format!("{key} of {path} differs from that of {sweep}");
         return Err(Error::invalid(text)
             .hint("repeat the --set options of the sweep, or start a new one with bonfire run"));
+    }
+    let places =
+        |spec: &Spec| -> Vec<String> { spec.step.sources().map(|source| source.place()).collect() };
+    if places(&file.spec) != places(&stored) {
+        return Err(Error::invalid(format!("inputs of {path} differs from that of {sweep}")).hint("start a new sweep with bonfire run; in a pipeline, --resume keeps the earlier steps"));
     }
     spec::warn(&file);
     program::check(&file)?;

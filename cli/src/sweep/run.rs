@@ -1,5 +1,6 @@
 //! `run`: runs a sweep and shows its best trials.
 
+use bonfire_client::sweep::pipeline::find_predecessors;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::{baseline, submit};
 use bonfire_client::{Error, documents, text};
@@ -9,23 +10,24 @@ use bonfire_domain::view::{
 };
 use bonfire_serving::model::checkpoint_data::ending_of;
 
-use crate::args::{Global, LocalArgs, Run, Submit};
+use crate::args::{Global, LocalArgs, Run, SpecArgs, Submit};
 use crate::connect::IfMissing;
 use crate::connect::console::{self, Console};
+use crate::connect::local::is_listening;
 use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept};
 use crate::output::message::{MessageKind, tell};
-use crate::output::{hint, is_json, json, print, table};
+use crate::output::{hint, is_json, json, print, table, warn_always};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
-use crate::sweep::{has_files, idle_gpus, optimism, refit, resume, spec, unfinished};
+use crate::sweep::{has_files, idle_gpus, optimism, pipeline, refit, resume, spec, unfinished};
 
 /// Runs a sweep to its end.
 ///
 /// # Errors
 /// The spec is invalid, the fleet cannot be reached, or there is nothing to resume.
 pub async fn run(global: &Global, args: &Run) -> Outcome {
-    let mut file = spec::read_work(&args.work)?;
-    if args.work.spec().is_none() {
+    let mut files = spec::read_work(&args.work)?;
+    if let ([file], None) = (&mut files[..], args.work.spec()) {
         let has_retry = file.written().is_some_and(|text| text.contains("retry"));
         file.spec
             .program
@@ -37,10 +39,14 @@ pub async fn run(global: &Global, args: &Run) -> Outcome {
             );
         }
     }
-    run_file(global, args, file).await
+    run_files(global, args, files).await
 }
 
-async fn run_file(global: &Global, args: &Run, mut file: SpecFile) -> Outcome {
+async fn run_files(global: &Global, args: &Run, mut files: Vec<SpecFile>) -> Outcome {
+    if files.len() > 1 {
+        return pipeline::run(global, args, files).await;
+    }
+    let mut file = files.remove(0);
     let console = Console::new(args.console)?;
     if args.console.has_input() {
         super::console::prepare(&mut file.spec)?;
@@ -62,6 +68,8 @@ async fn run_file(global: &Global, args: &Run, mut file: SpecFile) -> Outcome {
         args.store.as_deref(),
         async |front| {
             front.is_job = args.work.spec().is_none();
+            front.kept =
+                find_predecessors(Some(&front.link.fleet), std::slice::from_mut(&mut file)).await?;
             if args.console.has_input() {
                 let name = submit_to_workers(front, &file).await?;
                 return super::console::follow(front, &name, console).await;
@@ -98,9 +106,30 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
             store: None,
             console: Default::default(),
         };
-        return run_file(global, &run, spec::read_work(&args.work)?).await;
+        return run_files(global, &run, spec::read_work(&args.work)?).await;
     }
-    submit_file(global, &spec::read_work(&args.work)?, args.local).await
+    check_not_lost(global).await?;
+    let files = spec::read_work(&args.work)?;
+    match &files[..] {
+        [file] => submit_file(global, file, args.local).await,
+        _ => pipeline::submit(global, args.local, files).await,
+    }
+}
+
+/// A job has neither the address nor a token of its fleet. Its sweep would go into a new data directory that nobody runs.
+async fn check_not_lost(global: &Global) -> Result<(), Error> {
+    let is_in_job = std::env::var_os(bonfire_launch::variables::METRICS).is_some();
+    if is_in_job
+        && global.addresses().is_empty()
+        && global.data.is_none()
+        && !is_listening(&global.data_dir()).await
+    {
+        return Err(Error::invalid(
+            "a job has no access to its fleet, so this sweep would never run",
+        )
+        .hint("submit it from outside the job, with --after and the job's name"));
+    }
+    Ok(())
 }
 
 /// Submits a spec and prints the name of its sweep, without following it.
@@ -111,7 +140,9 @@ pub async fn submit_file(global: &Global, file: &SpecFile, local: LocalArgs) -> 
     spec::warn(file);
     file.check_data()?;
     Foreground::with(global, IfMissing::Create, local, async |front| {
-        front.check_fit(&file.spec).await?;
+        let file = &mut file.clone();
+find_predecessors(Some(&front.link.fleet), std::slice::from_mut(file)).await?;
+front.check_fit(&file.spec).await?;
         let name = create(front, file).await?;
         if is_json() {
             json::print(&documents::sweep(&front.link.fleet, &name).await?);
@@ -209,7 +240,7 @@ fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> S
     let flags = front.link.flags();
     // The workers of a remote fleet continue the sweep without this command, so the spec is not needed. After an edit the spec no longer
     // matches the sweep, and one from standard input is gone.
-    let is_needed = !front.link.is_remote() && !document.was_edited();
+    let is_needed = !front.link.is_remote() && !document.was_edited() && document.step.is_none();
     let Some(spec) = args
         .work
         .spec()
@@ -217,6 +248,16 @@ fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> S
     else {
         return format!("bonfire sweep resume {}{flags}", document.sweep);
     };
+    with_resume(args, &spec, flags)
+}
+
+/// The command line of `args` with `--resume`.
+pub(super) fn with_resume(args: &Run, spec: &SpecArgs, flags: &str) -> String {
+    let after = args
+        .work
+        .after
+        .iter()
+        .map(|name| format!(" --after {}", text::quoted(name)));
     let sets = spec
         .overrides
         .iter()
@@ -228,7 +269,7 @@ fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> S
     format!(
         "bonfire run {}{} --resume{flags}",
         text::quoted(&spec.spec.to_string_lossy()),
-        sets.chain(pool).collect::<String>()
+        sets.chain(pool).chain(after).collect::<String>()
     )
 }
 
@@ -239,6 +280,22 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     let document = &ending.document;
     let name = &ending.document.sweep;
     let flags = front.link.flags();
+    if let Some(why) = document
+        .step
+        .as_ref()
+        .and_then(|step| step.blocked.as_ref())
+    {
+        if is_json() {
+            json::print(document);
+        }
+        warn_always(&text::visible(&format!("{name} goes on waiting: {why}")));
+        return Exit::Failed;
+    }
+    if let Some(next) = pipeline::follower_without_workers(front, document) {
+        hint(&format!(
+            "{next} comes next; run it with: bonfire sweep resume {next}{flags}"
+        ));
+    }
     let is_paused = document.state == SweepStatus::Paused || ending.why == EndReason::Paused;
     // Resuming the sweep would leave such a trial paused.
     let in_place = document

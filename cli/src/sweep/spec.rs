@@ -3,6 +3,7 @@
 use bonfire_client::Error;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::submit::{self, Submission};
+use bonfire_client::sweep::{job, pipeline};
 use bonfire_domain::spec::{Problem, SEED, nearest, parameter_names, prefix_of_all};
 use bonfire_launch::parameter_file::ParameterFile;
 use bonfire_sources::{data_files, pretrained};
@@ -19,15 +20,32 @@ pub fn read(args: &SpecArgs) -> Result<SpecFile, Error> {
     SpecFile::of_text(args.path(), read_text(args)?, &args.overrides)
 }
 
-/// Like [`read`], also for a command.
+/// Like [`read`], also for a file with several specs.
 ///
 /// # Errors
 /// As [`read`].
-pub fn read_work(args: &WorkArgs) -> Result<SpecFile, Error> {
-    match args.spec() {
-        Some(spec) => read(&spec),
-        None => bonfire_client::sweep::job::spec(&args.program, &args.overrides()),
+pub fn read_all(args: &SpecArgs) -> Result<Vec<SpecFile>, Error> {
+    pipeline::read(args.path(), read_text(args)?, &args.overrides)
+}
+
+/// Like [`read_all`], also for a command. The result is never empty.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_work(args: &WorkArgs) -> Result<Vec<SpecFile>, Error> {
+    let mut files = match args.spec() {
+        Some(spec) => read_all(&spec)?,
+        None => vec![job::spec(&args.program, &args.overrides())?],
+    };
+    for file in &mut files {
+        if file.spec.is_external() && !args.after.is_empty() {
+            return Err(Error::invalid(
+                "--after is not for a sweep with external trials",
+            ));
+        }
+        file.spec.step.after.extend_from_slice(&args.after);
     }
+    Ok(files)
 }
 
 /// The text of a spec, as [`SpecArgs::read`] returns it.

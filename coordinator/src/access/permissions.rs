@@ -21,6 +21,8 @@ pub(crate) enum Party {
     },
     /// A running attempt that does a job for the retraining of a deployment.
     Job { deployment: String },
+    /// The running hand-over job of a step of a pipeline.
+    HandOver { step: String },
 }
 
 /// Routes and calls that need the same permission.
@@ -47,6 +49,8 @@ pub(crate) enum Group {
     AddRows,
     /// Send the result of a job for the deployment that the path names.
     ReportJob,
+    /// Set the rows of the step that the path names.
+    ReportRows,
     /// Submit work, and change or delete sweeps, datasets, runs and models. A submitter may only do so with its own: see
     /// `api/owners.rs` and `tracking/owners.rs`.
     Change,
@@ -69,7 +73,7 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Work,        "POST",       "/bonfire.v1.Worker/Session|Report|FindUnused|Lease|Answer"),
     (Group::Connect,     "POST",       "/v1/ranges/places"),
     (Group::Work,        "POST",       "/v1/ranges/addresses|read"),
-    (Group::Work,        "POST",       "/v1/outputs"),
+    (Group::Work,        "POST",       "/v1/outputs|inputs"),
     (Group::Work,        "POST",       "/v1/outputs/terms"),
     (Group::Read,        "POST",       "/bonfire.v1.Control/Get|Read|Watch"),
     (Group::Read,        "POST",       "/grpc.health.v1.Health|grpc.reflection.v1.ServerReflection/*"),
@@ -102,6 +106,8 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Change,      "POST",       "/bonfire.v1.Control/AddArtifact|DeleteCheckpoint|Attach"),
     (Group::Control,     "POST",       "/bonfire.v1.Control/Admit"),
     (Group::Change,      "POST",       "/v1/sweeps|trials/**"),
+    (Group::Change,      "POST",       "/v1/steps"),
+    (Group::ReportRows,  "POST",       "/v1/steps/*/rows"),
     (Group::Control,     "PUT DELETE", "/v1/deployments/*"),
     (Group::Change,      "DELETE",     "/v1/datasets|features/*"),
     // The address of a source may contain a key. So everything but the results of feature views also needs `Change`.
@@ -154,7 +160,7 @@ impl Party {
     pub(crate) fn may(&self, group: Group) -> bool {
         use Group::{
             AddRows, Announce, Change, Connect, Control, Log, Public, Read, ReadModels, ReportJob,
-            ReportModel, UploadBlobs, Work,
+            ReportModel, ReportRows, UploadBlobs, Work,
         };
         #[rustfmt::skip]
         let groups: &[Group] = match self {
@@ -166,6 +172,7 @@ impl Party {
             Party::Trial { .. }           => &[ReadModels, Log],
             Party::Server { .. }          => &[ReadModels, ReportModel, Announce],
             Party::Job { .. }             => &[Connect, UploadBlobs, Read, ReadModels, Log, AddRows, ReportJob],
+            Party::HandOver { .. }        => &[Connect, UploadBlobs, Read, ReadModels, AddRows, ReportRows],
         };
         group == Public || groups.contains(&group)
     }
@@ -179,6 +186,7 @@ impl Party {
                     named().as_ref() == Some(model)
                 }
                 (Party::Server { deployment, .. }, Group::Announce) => named() == *deployment,
+                (Party::HandOver { step }, Group::ReportRows) => named().as_ref() == Some(step),
                 (Party::Job { deployment }, Group::ReportJob) => {
                     named().as_ref() == Some(deployment)
                 }

@@ -13,19 +13,19 @@ use bonfire_domain::spec::{Problem, Spec};
 use bonfire_domain::{Cluster, Digest, TrialId};
 use bonfire_proto::wire::{AddArtifact, AddDataset, DeleteCheckpoint, Submit};
 
-use crate::access::caller::user;
+use crate::access::caller::{submitter, user};
 use crate::api::context::Context;
 use crate::api::documents::sweep_name;
 use crate::api::owners::{Claim, check_limits, find_trial};
-use crate::api::{hidden_addresses, needed};
+use crate::api::{hidden_addresses, needed, steps};
 use crate::app::{AppError, View};
 use crate::duties::admit::{admit, describe};
 
 /// Characters for random suffixes, without those that are easily confused.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-const SUFFIX_CHARS: usize = 3;
+pub(crate) const SUFFIX_CHARS: usize = 3;
 /// Number of attempts to find a free name. Each one adds a character, because thousands of sweeps may have the same beginning.
-const NAME_ATTEMPTS_MAX: usize = 16;
+pub(crate) const NAME_ATTEMPTS_MAX: usize = 16;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -77,11 +77,20 @@ pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String,
     if let Some(name) = requested_sweep(context, request.request_id).await? {
         return Ok(name);
     }
+    check_completed(context, &request).await?;
+    create_sweep(context, request).await
+}
+
+/// Admits a spec that a client has completed, and returns the spec.
+pub(crate) async fn check_completed(
+    context: &Context,
+    request: &Submit,
+) -> Result<Spec, CommandError> {
     let spec = Spec::from_canonical(&request.spec).map_err(|error| {
         let problem = error.to_string();
         AppError::Refused(Refusal::SpecUnreadable { problem })
     })?;
-    if spec.data.is_some() && request.dataset.is_none() {
+    if spec.data.is_some() && request.dataset.is_none() && !spec.awaits_rows() {
         let problem = Problem::at_path("data.dataset", "the request names no version of it");
         return Err(CommandError::Problems(vec![problem]));
     }
@@ -93,8 +102,7 @@ pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String,
         request.dataset,
     )
     .await?;
-    admitted.map_err(CommandError::Problems)?;
-    create_sweep(context, request).await
+    Ok(admitted.map_err(CommandError::Problems)?.spec)
 }
 
 /// The name of the sweep that an earlier request with this number has created.
@@ -109,11 +117,11 @@ pub(crate) async fn requested_sweep(
     context.app.read_local(find).await
 }
 
-/// Makes the command that creates a sweep under a name.
-async fn submit_command(
+/// The spec of a request as the log gets it: with what the coordinator adds for this caller, and within the caller's limits.
+pub(crate) async fn spec_for_log(
     context: &Context,
     request: &Submit,
-) -> Result<impl Fn(String) -> Command, CommandError> {
+) -> Result<String, CommandError> {
     check_name(&request.name)?;
     let mut text = request.spec.clone();
     // The command refuses a spec that cannot be read.
@@ -131,7 +139,15 @@ async fn submit_command(
         }
     }
     let spec = hidden_addresses::restore_in_spec(context, &text).await;
-    let spec = spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
+    spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))
+}
+
+/// Makes the command that creates a sweep under a name.
+async fn submit_command(
+    context: &Context,
+    request: &Submit,
+) -> Result<impl Fn(String) -> Command, CommandError> {
+    let spec = spec_for_log(context, request).await?;
     Ok(move |name| Command::SubmitSweep {
         request: request.request_id,
         name,
@@ -144,8 +160,12 @@ async fn submit_command(
 
 /// Checks that [`create_sweep`] would succeed now. It also depends on other sweeps, such as those of `search.from`.
 pub(crate) async fn try_sweep(context: &Context, request: &Submit) -> Result<(), CommandError> {
-    let name = format!("{}-{}", request.name, random_suffix(SUFFIX_CHARS)?);
-    let command = submit_command(context, request).await?(name);
+    let suffix = random_suffix(SUFFIX_CHARS)?;
+    let command = if steps::is_step(request) {
+        steps::command(context, std::slice::from_ref(request), &suffix).await?
+    } else {
+        submit_command(context, request).await?(format!("{}-{suffix}", request.name))
+    };
     let mut copy = context.app.snapshot().await?;
     let tried = tokio::task::spawn_blocking(move || try_command(&mut copy, command)).await;
     match tried.map_err(|_| AppError::Stopping)? {
@@ -160,6 +180,9 @@ pub(crate) async fn create_sweep(
     context: &Context,
     request: Submit,
 ) -> Result<String, CommandError> {
+    if steps::is_step(&request) {
+        return Ok(steps::submit(context, &[request]).await?.concat());
+    }
     let command = submit_command(context, &request).await?;
     for attempt in 0..NAME_ATTEMPTS_MAX {
         let name = if request.fixed_name {
@@ -216,7 +239,7 @@ pub(crate) fn no_random_bytes(error: getrandom::Error) -> CommandError {
 }
 
 /// A random suffix for the name of a sweep.
-fn random_suffix(chars: usize) -> Result<String, CommandError> {
+pub(crate) fn random_suffix(chars: usize) -> Result<String, CommandError> {
     let mut bytes = vec![0; chars];
     getrandom::fill(&mut bytes).map_err(no_random_bytes)?;
     Ok(bytes
@@ -258,7 +281,8 @@ pub(crate) async fn add_dataset(
         manifest: request.manifest,
         at: context.clock.wall(),
     };
-    let command = match user() {
+    // The job that imports the rows of a step has no token, but acts for the submitter of that step.
+    let command = match user().or(submitter().map(|who| who.name)) {
         Some(who) => Command::By {
             who,
             command: Box::new(command),

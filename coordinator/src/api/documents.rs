@@ -178,7 +178,7 @@ fn create_from_state(
 ) -> Result<Bytes, DocumentError> {
     let row = |sweep: &Sweep| {
         let mut row = view::sweep_row(sweep, wall);
-        waiting_reasons.add(sweep.id, &mut row.reason, &mut row.loading);
+        waiting_reasons.add(sweep.id, &mut row.reason, &mut row.loading, &mut row.step);
         row
     };
     let deleted = |what: &str| DocumentError::NotFound(format!("{what} was deleted"));
@@ -192,7 +192,12 @@ fn create_from_state(
         Request::Sweep(name) | Request::SweepSample(name) => {
             let id = select::sweep(cluster, &name)?;
             let mut document = view::sweep(cluster, id, wall).ok_or_else(|| deleted(&name))?;
-            waiting_reasons.add(id, &mut document.reason, &mut document.loading);
+            waiting_reasons.add(
+                id,
+                &mut document.reason,
+                &mut document.loading,
+                &mut document.step,
+            );
             if let Some(sweep) = cluster.sweep(id).filter(|_| is_sample) {
                 view::keep_sample(&mut document.trials, sweep.spec.objective.goal);
             }

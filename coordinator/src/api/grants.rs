@@ -32,6 +32,9 @@ pub(crate) fn party(
     let submitter = sweep.owner().and_then(|owner| tokens.submitter(owner));
     let run = run_id(&sweep.label_of(trial.number));
     let party = match sweep.spec.program.as_ref()?.command.as_slice() {
+        _ if sweep.spec.step.hands_over => Party::HandOver {
+            step: sweep.spec.step.inputs_of.clone()?,
+        },
         // A submitter must not gain rights by the choice of its command.
         _ if submitter.is_some() => Party::Trial { run },
         [program, verb, first, rest @ ..]

@@ -15,3 +15,4 @@ pub(crate) mod needed;
 pub(crate) mod owners;
 mod personal;
 pub(crate) mod stacks;
+pub(crate) mod steps;

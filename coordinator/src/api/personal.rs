@@ -2,7 +2,7 @@
 //! such a sweep runs gets that person's rights, so no role allows that.
 
 use bonfire_domain::change::ChangeStep;
-use bonfire_domain::cluster::SweepState;
+use bonfire_domain::cluster::{Sweep, SweepState};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::id::SweepId;
 use bonfire_domain::spec::{Millis, Problem, Program, Spec};
@@ -40,7 +40,13 @@ pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), C
             "containers cannot run under the account of your token: use setup or --here, or a token without an account",
         );
     }
-    check_files_are_free(context, program, None).await
+    let before = spec
+        .step
+        .predecessors()
+        .into_iter()
+        .map(|(_, name)| name.to_owned())
+        .collect();
+    check_files_are_free(context, program, None, before).await
 }
 
 fn refuse(key: &str, text: &str) -> Result<(), CommandError> {
@@ -52,6 +58,7 @@ async fn check_files_are_free(
     context: &Context,
     program: &Program,
     own: Option<SweepId>,
+    predecessors: Vec<String>,
 ) -> Result<(), CommandError> {
     if program.here.is_none() {
         return Ok(());
@@ -66,16 +73,27 @@ async fn check_files_are_free(
     }
     let new = program.clone();
     let other = context.app.read(move |view| {
-        let mut open = view
-            .cluster
-            .sweeps()
-            .filter(|sweep| !sweep.state.is_terminal() && Some(sweep.id) != own);
+        // Steps that wait for each other never run at the same time.
+        let cluster = view.cluster;
+        let before = cluster.with_ancestors(
+            predecessors
+                .iter()
+                .filter_map(|name| cluster.sweep_named(name)),
+        );
+        let is_behind = |sweep: &Sweep| {
+            sweep.awaits_steps()
+                && own.is_some_and(|own| cluster.with_ancestors([sweep.id]).contains(&own))
+        };
+        let mut open = cluster.sweeps().filter(|sweep| {
+            !sweep.state.is_terminal() && Some(sweep.id) != own && !before.contains(&sweep.id)
+        });
         open.find(|sweep| {
             sweep
                 .spec
                 .program
                 .iter()
                 .any(|old| old.shares_checkpoints_with(&new))
+                && !is_behind(sweep)
         })
         .map(|sweep| sweep.name.clone())
     });
@@ -125,7 +143,7 @@ pub(crate) async fn check_steps(
         return Ok(());
     }
     check_owner(context, id, "edit, fork or retry it").await?;
-    check_files_are_free(context, program, Some(id)).await?;
+    check_files_are_free(context, program, Some(id), Vec::new()).await?;
     if program.console && !matches!(steps, [ChangeStep::Edit(_)]) {
         Err(CommandError::InvalidRequest(
             "an interactive job is never repeated: start a new one".to_owned(),

@@ -39,6 +39,7 @@ fn paths() -> BTreeSet<String> {
     let documents = include_str!("../api/documents.rs").lines();
     let documents = documents.filter(|line| line.trim().starts_with("[\""));
     paths.extend(documents.flat_map(|line| quoted(line).next().map(|word| format!("/v1/{word}"))));
+    paths.extend(["/v1/fleet/machines", "/v1/queue/hours"].map(str::to_owned));
     let calls = [
         include_str!("../api/http/mlflow/mod.rs"),
         include_str!("../api/http/mlflow/calls.rs"),
@@ -120,6 +121,7 @@ async fn every_route_has_a_row_and_follows_it() {
                     "/bonfire.v1.Control/Hello",
                     "/v1/blobs/",
                     "/v1/outputs",
+                    "/v1/inputs",
                     "/v1/ranges/",
                 ];
                 let is_needed = needed.iter().any(|start| path.starts_with(start));
@@ -144,7 +146,7 @@ async fn every_route_has_a_row_and_follows_it() {
 const OPEN_TO_SUBMITTERS: &str = "
     PUT /v1/blobs/: digest
     POST /bonfire.v1.Control/: Submit ControlSweep ControlTrial Fork Change Ask Tell AddDataset AddArtifact DeleteCheckpoint Attach
-    POST /v1/: sweeps sweeps/a/ask sweeps/a/cancel trials/a/0/tell trials/sweep/number/repeat
+    POST /v1/: steps sweeps sweeps/a/ask sweeps/a/cancel trials/a/0/tell trials/sweep/number/repeat
     GET /v1/sources/: dataset dataset/consent
     PUT /v1/: sources/dataset features/view
     DELETE /v1/: datasets/name features/view

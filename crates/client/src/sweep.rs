@@ -14,6 +14,7 @@ pub mod named_files;
 pub mod old_rows;
 pub mod origin;
 pub mod own;
+pub mod pipeline;
 pub mod program;
 pub mod progress;
 pub mod sbatch;

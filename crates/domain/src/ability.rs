@@ -117,6 +117,13 @@ const KNOWN: &[Ability] = &[
         is_needed: Spec::has_parameters_in_patterns,
         lack: "fill parameters into checkpoint.files or keep: upgrade them, or use {trial}",
     },
+    Ability {
+        name: "inputs",
+        is_needed: |spec| {
+            spec.step.hands_over || (spec.program.is_some() && !spec.step.inputs.is_empty())
+        },
+        lack: "give programs the files of other sweeps (inputs): upgrade them",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 

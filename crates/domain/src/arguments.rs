@@ -13,11 +13,13 @@ use crate::view::value_json;
 ///
 /// - `spec`: that of the sweep, with its search.
 /// - `resume`: the checkpoint from which the trial continues.
+/// - `inputs`: the folder of all inputs. `None` shows the variable for that folder.
 pub fn command_of(
     program: &Program,
     spec: &Spec,
     parameters: &Assignment,
     resume: Option<&Path>,
+    inputs: Option<&Path>,
 ) -> Vec<String> {
     let names = parameter_names(spec);
     let mut values = spelled(program, parameters);
@@ -33,6 +35,14 @@ pub fn command_of(
         if let Some(value) = value.filter(|_| !names.contains(name)) {
             values.insert(name.to_owned(), value);
         }
+    }
+    for source in spec.step.sources() {
+        let path = inputs
+            .unwrap_or("$BONFIRE_INPUTS".as_ref())
+            .join(source.place());
+        values
+            .entry(source.key())
+            .or_insert(Value::Text(path.display().to_string()));
     }
     let mut command = fill_all(program, &names, &values);
     let port = Torchrun::find(&command).map_or(0..0, |torchrun| torchrun.port_arguments());
@@ -190,7 +200,7 @@ mod tests {
         }
         let program = spec.program.as_ref().unwrap();
         assert_eq!(
-            command_of(program, &spec, &values, resume.map(Path::new)),
+            command_of(program, &spec, &values, resume.map(Path::new), None),
             expected
         );
     }

@@ -55,6 +55,9 @@ pub struct CheckpointManifest {
     pub parts: Vec<CheckpointPart>,
 }
 
+/// The file in a checkpoint of `checkpoint.files` that says where the program has written the checkpoint.
+pub const ORIGIN_FILE: &str = ".bonfire-checkpoint.json";
+
 /// The format number written into new manifests.
 pub const CHECKPOINT_FORMAT: u16 = 1;
 /// Maximum size of a manifest in bytes, enough for as many chunks as a checkpoint may have.

@@ -321,6 +321,27 @@ pub enum Command {
     },
     /// How far jobs have come that have reported no objective.
     RecordProgress(Vec<(AttemptId, Progress)>),
+    /// Submits all of these sweeps, or none. Each comes after its predecessors.
+    SubmitSteps { steps: Vec<NewStep>, at: WallMs },
+    /// Gives a waiting step its imported rows, and the spec that was completed from them. Refused unless `before` is its current spec.
+    SetStepRows {
+        sweep: SweepId,
+        before: Digest,
+        spec: String,
+        dataset: Digest,
+    },
+}
+
+/// The fields of [`Command::SubmitSweep`] for a step of a pipeline.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewStep {
+    pub request: u64,
+    pub name: String,
+    pub spec: String,
+    pub dataset: Option<Digest>,
+    pub origin: Origin,
+    /// The canonical spec of the job that imports its rows, or exports the models among its inputs.
+    pub hand_over: Option<String>,
 }
 
 /// A trial that has the parameters of another one, and a new seed.

@@ -200,6 +200,10 @@ pub enum Refusal {
     /// `sweeps`: their names.
     #[error("the dataset is used by the sweeps {}", sweeps.join(", "))]
     DatasetInUse { sweeps: Vec<String> },
+    #[error(
+        "{follower} comes after this sweep, and has not ended: wait for {follower}, or cancel it first"
+    )]
+    NeededByStep { follower: String },
 }
 
 impl Refusal {

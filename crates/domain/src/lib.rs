@@ -17,6 +17,7 @@ pub mod effect;
 pub mod fault;
 pub mod hold;
 pub mod importance;
+pub mod inputs;
 pub mod invariant;
 pub mod job;
 pub mod leader;

@@ -31,6 +31,8 @@ pub fn obstacle(sweep: &Sweep, trial: &Trial, is_hidden: bool) -> Option<String>
         "ran outside the fleet: give its parameters to your own program"
     } else if crate::placement::is_server(spec) || spec.tracking.tags.contains_key(JOB_TAG) {
         "belongs to a deployment: see bonfire deployment --help"
+    } else if spec.step.hands_over {
+        "has prepared the inputs of another sweep: repeat a trial of that sweep"
     } else if trial.parent.is_some() {
         "began with the checkpoint of another trial: use bonfire trial fork"
     } else if sweep.has_replaced_program_of(trial) {
@@ -61,6 +63,9 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
         .take(NAME_MAX - SUFFIX.len())
         .chain(SUFFIX.chars())
         .collect();
+    spec.step.after.clear();
+    spec.step.file = None;
+    spec.step.inputs_of = (!spec.step.inputs.is_empty()).then(|| sweep.name.clone());
     let tracking = &mut spec.tracking;
     // With these tags, `tune` would take the repeat for the result of its search.
     tracking.tags.retain(|key, _| !key.starts_with("bonfire."));

@@ -117,7 +117,7 @@ pub use crate::spec::DEPLOYMENT_TAG as DEPLOYMENT;
 
 /// False for the servers of a deployment and the jobs of a retraining.
 fn is_users_work(sweep: &Sweep) -> bool {
-    !is_server(&sweep.spec) && !is_job(&sweep.spec)
+    !is_server(&sweep.spec) && !is_job(&sweep.spec) && !sweep.spec.step.hands_over
 }
 
 /// Finds a sweep by name, unique prefix or `last`, which is the fleet's newest one. [`Asker`] finds that of a user.

@@ -38,6 +38,7 @@ const IDLE_LIMIT: &str = "the fleet's limit for idle interactive jobs";
 pub const SEEN_BY_CLIENT: &str = "the hashes and limits of a job in place";
 /// Version 0.4.0 knows more settings than it names. It always names this one, and earlier versions never do.
 const NAMED_SINCE_0_4: &str = "parameter_file";
+const STEPS: &str = "after and inputs";
 const RUST_PROGRAMS: &str = "build, train.virtual_shards or checkpoint.every of a command";
 
 const KNOWN: &[Setting] = &[
@@ -177,6 +178,11 @@ const KNOWN: &[Setting] = &[
         name: IDLE_LIMIT,
         since: Release::V0_5,
         is_used: |spec| program_has(spec, |program| program.idle_limit.is_some()),
+    },
+    Setting {
+        name: STEPS,
+        since: Release::V0_5,
+        is_used: |spec| spec.step != Box::default(),
     },
 ];
 

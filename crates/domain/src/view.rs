@@ -21,6 +21,7 @@ mod row;
 mod sample;
 mod space;
 mod status;
+mod steps;
 mod suggestions;
 mod text;
 mod trial;
@@ -67,6 +68,7 @@ use row::{finite, trial_rows};
 pub use sample::keep_sample;
 pub use space::SpaceDocument;
 pub use status::{SweepStatus, TrialStatus};
+pub use steps::{RelatedSweep, StepDocument, steps};
 pub use suggestions::{
     NeighbourDocument, SUGGESTIONS_MAX, SuggestionDocument, SuggestionsDocument, suggestions,
 };
@@ -104,6 +106,8 @@ pub struct SweepDocument {
     pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loading: Vec<LoadingDocument>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<StepDocument>,
     pub objective: ObjectiveDocument,
     /// All objectives, if there are several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -189,6 +193,8 @@ pub struct SweepRow {
     pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loading: Vec<LoadingDocument>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<StepDocument>,
     pub objective: ObjectiveDocument,
     pub best: Option<BestDocument>,
     /// Number of trials in each state, and of all trials.
@@ -316,6 +322,7 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
         state: SweepStatus::from(&sweep.state),
         reason: sweep.reason.clone(),
         loading: Vec::new(), // only the leader knows
+        step: None,          // needs the other sweeps
         objective: objective(sweep, &sweep.spec.objective),
         objectives: match sweep.spec.other_objectives() {
             [] => Vec::new(),
@@ -371,6 +378,7 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
         state: SweepStatus::from(&sweep.state),
         reason: sweep.reason.clone(),
         loading: Vec::new(), // only the leader knows
+        step: None,          // needs the other sweeps
         objective: objective(sweep, &sweep.spec.objective),
         best: best(sweep),
         counts: sweep

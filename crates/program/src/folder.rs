@@ -7,6 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use bonfire_domain::checkpoint::ORIGIN_FILE;
 use bonfire_launch::files::{move_into, remove};
 use bonfire_runtime::protocol::draft::{UNPACKED, UNPACKED_BESIDE};
 use bonfire_runtime::protocol::frames::LocalBlob;
@@ -19,8 +20,6 @@ use serde::{Deserialize, Serialize};
 /// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. The folder's files become further parts of the checkpoint, and are
 /// restored to the same paths in the working directory.
 pub(super) const BESIDE: &str = ".beside";
-/// Name of the file in [`BESIDE`] that contains an [`CheckpointOrigin`].
-const ORIGIN_FILE: &str = ".bonfire-checkpoint.json";
 
 /// Metadata stored with a checkpoint that `checkpoint.files` names: where the program has written the checkpoint, and what the next start
 /// needs to know about the earlier starts. Paths are relative to the working directory.

@@ -110,6 +110,7 @@ pub(super) fn start<'a>(
         sweep,
         &trial.begin.order.parameters,
         resume.map(Path::new),
+        local.inputs_folder.as_deref(),
     );
     if Torchrun::find(&program.command)
         .is_some_and(|torchrun| !torchrun.port_arguments().is_empty())

@@ -65,6 +65,7 @@ pub(crate) fn check_while_running(world: &World<'_>) -> Result<(), String> {
     let Some(cluster) = world.cluster() else {
         return Ok(());
     };
+    world.check_steps(cluster)?;
     for name in &world.acknowledged {
         if cluster.sweep_named(name).is_none() && !name.starts_with(DELETED) {
             return Err(format!("I1: acknowledged sweep {name} is gone"));

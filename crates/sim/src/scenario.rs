@@ -41,6 +41,10 @@ pub enum PlantedBug {
     WaitsForDeadWorkers,
     /// A new worker leaves the programs of its predecessor running.
     KillsNoLeftovers,
+    /// The steps of a pipeline are submitted without their predecessors.
+    ForgetsPredecessors,
+    /// A repeated submission of a pipeline counts as a new one.
+    SubmitsStepsAgain,
 }
 
 impl PlantedBug {

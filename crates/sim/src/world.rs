@@ -9,6 +9,7 @@ mod event;
 mod faults;
 mod network;
 mod node_side;
+mod pipeline;
 mod retraining;
 mod uploads;
 mod workers;

@@ -6,6 +6,7 @@ mod lab;
 mod limits;
 mod machines;
 mod outages;
+mod pipelines;
 mod pools;
 mod requirements;
 mod table_fleet;

@@ -86,7 +86,7 @@ def test_a_program_cannot_reach_the_worker_or_a_colleague(fleet):
     assert fleet.by("ann", "trial", "exec", f"{sweep}/0", "--", "sh", "-c", script).splitlines() == [
         f"allowed {n}" for n in range(len(own))
     ]
-    assert "only its owner" in fleet.by("bob", "sweep", "edit", sweep, "--set", "limits.time=1h", code=None)
+    assert "only its owner" in fleet.by("bob", "sweep", "edit", sweep, "--set", "resources.gpu=1", code=None)
     fleet.by("bob", "sweep", "cancel", sweep)
     wait_until(lambda: not Path(f"/proc/{pid}").exists(), 60)
     fleet.by("ann", "run", "--here", "--", "false", code=1)

@@ -91,7 +91,7 @@ def test_trials_in_place_continue_and_their_files_stay(fleet):
     )
     sweep = fleet.by("boss", "sweep", "submit", "tune.json").split()[0]
     wait_until(lambda: all("@3" in fleet.attempt("checkpoint", "list", f"{sweep}/{n}").stdout for n in (0, 1)), 60)
-    for words in [("sweep", "edit", sweep, "--set", "limits.time=1m"), ("trial", "fork", f"{sweep}/0")]:
+    for words in [("sweep", "edit", sweep, "--set", "search.limit.trials=9"), ("trial", "fork", f"{sweep}/0")]:
         assert "only its owner" in fleet.by("owner", *words, code=None)
     fleet.run("sweep", "pause", sweep)
     wait_until(lambda: all(one["state"] != "running" for one in fleet.json("trial", "list", sweep)))

@@ -268,6 +268,14 @@ def test_a_fleet_for_a_team_is_backed_up_and_restarted(reader, tmp_path):
     assert document(reader, f"sweep show {digits['sweep']}")["trials"] == digits["trials"]
 
 
+def test_a_pipeline_runs_on_one_machine_and_is_resumed(reader):
+    reader.open(
+        "docs/guides/pipeline.md", {"examples/pipeline/pipeline.yaml": f"{ROOT}/examples/pipeline/pipeline.yaml"}
+    )
+    reader.follow()
+    assert len(document(reader, "trial list tune")) == 8
+
+
 def test_a_sweep_is_submitted_with_curl_and_from_standard_input(reader):
     needs.program("curl")
     reader.open("docs/guides/automation.md")
@@ -285,6 +293,7 @@ def test_a_sweep_is_submitted_with_curl_and_from_standard_input(reader):
         ("burn.md", "rust", "examples/burn/src/bin/learner.rs"),
         ("burn.md", "rust", "examples/burn/src/bin/own-loop.rs"),
         ("burn.md", "yaml", "examples/burn/tune.yaml"),
+        ("pipeline.md", "yaml", "examples/pipeline/pipeline.yaml"),
         ("slurm.md", "toml", "configs/slurm/pool.toml"),
     ],
 )

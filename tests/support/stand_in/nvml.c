@@ -12,6 +12,7 @@
  *   GPU-1a.hangs     questions about its memory do not return
  *   GPU-1a.closed    this process may not open it
  *   GPU-1a.used      a process fills it. The file may have the id of that process
+ *   GPU-1a.load      its load in percent. Without this file, the load is unknown, as for a MIG slice
  *
  * If the file `calls` exists there, it gets L when the library is loaded, and ( and ) when a session begins and ends. */
 #include <fcntl.h>
@@ -145,6 +146,12 @@ int nvmlDeviceGetFieldValues(Device *device, int length, Field *fields) {
 int nvmlDeviceGetTotalEccErrors(Device *device, int is_uncorrected, int is_of_lifetime, unsigned long long *errors) {
   *errors = !is_uncorrected || is_of_lifetime || has(device, "ecc");
   return SUCCESS;
+}
+
+int nvmlDeviceGetUtilizationRates(Device *device, unsigned rates[2]) {
+  int load = fault(device->uuid, "load");
+  rates[0] = rates[1] = (unsigned)load;
+  return load < 0 ? NOT_SUPPORTED : SUCCESS;
 }
 
 #ifdef PCI_BUS

@@ -119,7 +119,7 @@ pub struct Loaded {
     /// Set for a program. Must be kept until its files are uploaded.
     pub folder: Option<LockedTrialFolder>,
     /// Must be kept until the attempt has ended.
-    pub data_files: Option<DataFiles>,
+    pub data_files: Vec<DataFiles>,
 }
 
 impl Loader {
@@ -172,11 +172,12 @@ impl Loader {
         let resume = self
             .load_checkpoint(&order, spec.program.is_some(), &mut pins)
             .await?;
-        let mut data_files = None;
+        let mut data_files = Vec::new();
         let mut program = match &spec.program {
             Some(program) => {
                 let mut local = self.load_program(&order, program, &mut pins).await?;
-                data_files = self.load_data_files(&order, program, &mut local).await?;
+                data_files.extend(self.load_data_files(&order, program, &mut local).await?);
+                data_files.extend(self.load_inputs(&order, spec, &mut local).await?);
                 self.assign_resources(&order, spec, &mut local).await?;
                 Some(local)
             }

@@ -125,7 +125,7 @@ impl Proxy {
     /// Creates an address for a trial, and returns the environment variables for MLflow's client.
     ///
     /// - `from`: the checkpoint from which the trial continues.
-    /// - `is_job`: whether it is the job of a retraining.
+    /// - `is_job`: whether it is the job of a retraining, or the hand-over job of a step.
     ///
     /// # Errors
     /// The system has no random numbers.

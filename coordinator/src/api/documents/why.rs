@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use bonfire_domain::cluster::{Sweep, SweepState};
-use bonfire_domain::view::{LoadingDocument, PoolDocument};
+use bonfire_domain::view::{LoadingDocument, PoolDocument, StepDocument};
 use bonfire_domain::{SweepId, pace, select, view};
 use bonfire_proto::wire::Document;
 use serde_json::json;
@@ -19,6 +19,7 @@ use crate::app::View;
 pub(super) struct WaitingReasons {
     pub(super) reasons: BTreeMap<SweepId, String>,
     loading: BTreeMap<SweepId, Vec<LoadingDocument>>,
+    steps: BTreeMap<SweepId, StepDocument>,
 }
 
 impl WaitingReasons {
@@ -28,7 +29,9 @@ impl WaitingReasons {
         id: SweepId,
         reason: &mut Option<String>,
         loading: &mut Vec<LoadingDocument>,
+        step: &mut Option<StepDocument>,
     ) {
+        *step = self.steps.get(&id).cloned();
         *reason = self.reasons.get(&id).cloned().or(reason.take());
         *loading = self.loading.get(&id).cloned().unwrap_or_default();
     }
@@ -88,12 +91,21 @@ pub(super) async fn waiting_reasons(
                 .collect::<Vec<_>>(),
             None => cluster.sweeps().collect(),
         };
+        let steps = view::steps(cluster, &sweeps);
         sweeps.retain(|sweep| sweep.state == SweepState::Running);
+        let of_steps: Vec<_> = sweeps
+            .iter()
+            .filter_map(|sweep| Some((sweep.id, steps.get(&sweep.id)?.reason()?)))
+            .collect();
         let loading = view.leader.map(|leader| leader.loading_of_sweeps(cluster));
         let loading = loading.unwrap_or_default();
         if let Some(problem) = &conditions.problem {
             let reasons = sweeps.iter().map(|s| (s.id, problem.clone())).collect();
-            return WaitingReasons { reasons, loading };
+            return WaitingReasons {
+                reasons,
+                loading,
+                steps,
+            };
         }
         let reasons = view.leader.map(|leader| leader.why_sweeps(cluster, sweeps));
         let mut reasons = reasons.unwrap_or_default();
@@ -109,11 +121,16 @@ pub(super) async fn waiting_reasons(
                 *reason = format!("{reason}; {notice}");
             }
         }
+        reasons.extend(of_steps);
         let uploads = view.leader.map(|leader| leader.describe_uploads(cluster));
         for (id, upload) in uploads.unwrap_or_default() {
             reasons.entry(id).or_insert(upload);
         }
-        WaitingReasons { reasons, loading }
+        WaitingReasons {
+            reasons,
+            loading,
+            steps,
+        }
     });
     Ok(read.await?)
 }

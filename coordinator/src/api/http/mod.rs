@@ -18,6 +18,7 @@ mod rollouts;
 mod runs;
 pub(crate) mod serving;
 mod sources;
+mod steps;
 mod stored_blobs;
 mod submit;
 mod tell_body;
@@ -65,6 +66,7 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .merge(monitoring::routes())
         .merge(serving::routes())
         .merge(sources::routes())
+        .merge(steps::routes())
         .merge(features::routes())
         .merge(datasets::routes())
         .route("/v1/sweeps", get(document).post(submit::post))

@@ -29,7 +29,7 @@ const RUNNING = [
 ];
 
 const WAITING = [
-  { name: "Position", get: (one) => one.position },
+  { name: "Position", get: (one) => one.position, show: (one) => (one.after ? "–" : one.position) },
   { name: "Sweep", class: "name", get: (one) => one.sweep, show: (one) => sweepLink(one.sweep) },
   USER,
   GPUS,

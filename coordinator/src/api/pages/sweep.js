@@ -7,7 +7,7 @@ import { byName, distinct, duration, number, objectiveTitle, percent, text } fro
 import { chartControls, chartSettings, convertTime, line } from "./metrics.js";
 import { progress } from "./overview.js";
 import { isWide, parallel } from "./parallel.js";
-import { badge, bar, button, card, empty, facts, heading, link, select, stateOf, swatch, tiles, trialLink, trialPath, when } from "./parts.js";
+import { badge, bar, button, card, empty, facts, heading, link, select, stateOf, swatch, sweepLink, tiles, trialLink, trialPath, when } from "./parts.js";
 import { Refused, call, escaped } from "./requests.js";
 import { chosenIds, compareButton, runId, tickColumn } from "./runs.js";
 import { BAND_NOTE, averagesSeeds, isSeed, meanLines, seedsToggle, withoutSeed } from "./seeds.js";
@@ -30,6 +30,12 @@ function colours({ objective, trials }) {
   const ranked = trials.filter((trial) => hasValue(trial) && trial.feasible !== false).sort((a, b) => sign * (a.value - b.value));
   const found = ticked.length > 0 ? ticked : (ranked.length > 0 ? ranked : trials).slice(0, COLOURS);
   return new Map(found.map((trial, index) => [trial.number, colour(index)]));
+}
+
+function stepsCard({ step }) {
+  const list = (sweeps) => sweeps.length > 0 && sweeps.map((one) => h("div", {}, sweepLink(one.sweep), " ", badge(stateOf(one))));
+  const outdated = step.outdated && "a step before this one has run again since";
+  return card("Pipeline", facts([["Steps before", list(step.predecessors)], ["Steps after", list(step.followers)], ["Outdated", outdated]]));
 }
 
 /** Trials as the points of a chart. */
@@ -238,6 +244,7 @@ export function sweepPage(name) {
     return [
       heading(sweep.sweep, { above: [link("/sweeps", "Sweeps")], beside: [badge(stateOf(sweep)), reason], actions: buttons(sweep, row) }),
       summaryTiles(sweep, row),
+      sweep.step && stepsCard(sweep),
       sampleNote(sweep, row),
       curves?.keys.length > 0 && [
         h("div", { class: "tools" }, select("Metric", "metric", keys, curves.key), chartControls(settings), hasSeeds && seedsToggle()),
@@ -251,5 +258,6 @@ export function sweepPage(name) {
     ];
   }
 
-  return { title: () => sweep.sweep, load, loadMore, view, isLive: () => ["running", "paused"].includes(sweep.state) };
+  const isLive = () => [sweep, ...(sweep.step?.followers ?? [])].some(({ state }) => ["running", "paused"].includes(state));
+  return { title: () => sweep.sweep, load, loadMore, view, isLive };
 }

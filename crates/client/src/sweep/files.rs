@@ -84,6 +84,12 @@ fn canonical(path: &Path) -> PathBuf {
 }
 
 impl Files {
+    pub(super) fn leave_out(&mut self, file: &Path) {
+        self.all.retain(|_, (source, _)| {
+            source.file_name() != file.file_name() || canonical(source) != canonical(file)
+        });
+    }
+
     /// Finds the files that a program lists, without ignored ones, its image, its `data.files`, and checkpoints of earlier runs.
     ///
     /// - `folder`: the folder of the spec. The entries of `files` are relative to it.

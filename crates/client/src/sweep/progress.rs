@@ -19,6 +19,8 @@ pub struct SweepProgress {
     pub state: SweepStatus,
     /// What the sweep waits for, such as a free slot or an upload.
     pub reason: Option<String>,
+    /// Whether it waits for a predecessor that will not succeed without a user.
+    pub is_blocked: bool,
     /// Some of the trials that download or prepare something.
     pub loading: Vec<LoadingDocument>,
     pub metric: String,
@@ -54,6 +56,7 @@ impl SweepProgress {
             state: document.state.clone(),
             reason: document.reason.clone(),
             loading: document.loading.clone(),
+            is_blocked: document.step.iter().any(|step| step.blocked.is_some()),
             metric: document.objective.title(),
             counts,
             limit: document.limit.or(limit),
@@ -75,6 +78,7 @@ impl SweepProgress {
             state: row.state.clone(),
             reason: row.reason.clone(),
             loading: row.loading.clone(),
+            is_blocked: row.step.iter().any(|step| step.blocked.is_some()),
             metric: row.objective.title(),
             counts: row.counts.clone(),
             limit: row.limit,
@@ -222,6 +226,7 @@ mod tests {
             state: SweepStatus::Running,
             reason: None,
             loading: Vec::new(),
+            is_blocked: false,
             metric: "valid.loss".into(),
             counts: counts.iter().map(|(s, n)| ((*s).to_owned(), *n)).collect(),
             limit,

@@ -12,7 +12,7 @@ use bonfire_domain::spec::{
 use bonfire_domain::validate::{Rows, complete, validate, validate_validation_rows};
 
 use crate::dataset::feature;
-use crate::dataset::name::dataset_name;
+use crate::dataset::name::{dataset_name, derived_name};
 use crate::sweep::files::Files;
 use crate::sweep::{data_files, program};
 use crate::{Error, text};
@@ -82,7 +82,7 @@ impl SpecFile {
                 .iter_mut()
                 .for_each(|here| here.folder = root.display().to_string());
         }
-        let data = spec.data.as_ref();
+        let data = spec.data.as_ref().filter(|_| !spec.awaits_rows());
         let find = |key: &str, written: Option<&String>| {
             let source = written.map_or(Ok(SpecRows::None), |written| find_source(&path, written));
             source.map_err(|message| {
@@ -103,6 +103,29 @@ impl SpecFile {
             text,
             overrides: overrides.to_vec(),
         })
+    }
+
+    /// The stored spec of the step `sweep`, whose rows are in this folder of inputs.
+    pub fn of_step(sweep: &str, spec: Spec, inputs: &Path) -> SpecFile {
+        let rows = |index: usize| {
+            let place = spec
+                .step
+                .rows
+                .get(index)
+                .and_then(|path| spec.step.place_of(path));
+            place.map_or(SpecRows::None, |place| SpecRows::Files(inputs.join(place)))
+        };
+        SpecFile {
+            path: sweep.into(),
+            source: rows(0),
+            valid: rows(1),
+            text: spec.resolved_yaml().into_bytes(),
+            spec,
+            environment: None,
+            is_applied: false,
+            is_outdated: false,
+            overrides: Vec::new(),
+        }
     }
 
     /// Reads the header and the first rows of the files, and checks the spec against them.
@@ -135,12 +158,17 @@ impl SpecFile {
         else {
             return Ok(Files::default());
         };
-        Files::find(self.folder(), program, super::job::is_in_home(self)).map_err(
+        let mut files = Files::find(self.folder(), program, super::job::is_in_home(self)).map_err(
             |(entry, message)| {
                 let path = entry.map_or_else(|| "files".to_owned(), |i| format!("files[{i}]"));
                 self.problems(vec![Problem::at_path(&path, message)])
             },
-        )
+        )?;
+        // Otherwise a change of one step would change the code of all steps.
+        if self.spec.step.file.is_some() {
+            files.leave_out(&self.path);
+        }
+        Ok(files)
     }
 
     /// The folder to which paths in the spec are relative.
@@ -172,6 +200,10 @@ impl SpecFile {
     pub fn dataset_name(&self) -> Option<String> {
         match &self.source {
             SpecRows::None => None,
+            // The `train.csv` of a step must not replace a dataset `train`.
+            SpecRows::Files(_) if self.spec.awaits_rows() => {
+                Some(derived_name(&self.path.to_string_lossy(), "-rows"))
+            }
             SpecRows::Files(source) => {
                 let from_files = dataset_name(source);
                 Some(from_files.unwrap_or_else(|| self.spec.name.clone()))
@@ -400,98 +432,4 @@ fn find_source(spec: &Path, written: &str) -> Result<SpecRows, String> {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    fn read(path: &Path) -> SpecFile {
-        SpecFile::of_text(path, std::fs::read(path).unwrap(), &[]).unwrap()
-    }
-
-    #[track_caller]
-    fn check_source(written: &str, expected: Result<SpecRows, &str>) {
-        match (find_source(Path::new("configs/a.yaml"), written), expected) {
-            (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{written}"),
-            (Err(found), Err(part)) => assert!(found.contains(part), "{found}"),
-            (found, expected) => panic!("{found:?}, expected {expected:?}"),
-        }
-    }
-
-    #[test]
-    fn paths_and_names_of_datasets_are_distinguished() {
-        let files = |path: &str| Ok(SpecRows::Files(PathBuf::from(path)));
-        let registered = |name: &str, version: Option<&str>| {
-            Ok(SpecRows::Registered {
-                name: name.into(),
-                version: version.map(Into::into),
-            })
-        };
-        check_source("./data/d.csv", files("configs/data/d.csv"));
-        check_source("d.parquet", files("configs/d.parquet"));
-        check_source("*.csv", files("configs/*.csv"));
-        check_source("/data/d", files("/data/d"));
-        check_source("digits", registered("digits", None));
-        check_source(
-            "digits@0123456789ab",
-            registered("digits", Some("0123456789ab")),
-        );
-        check_source("https://a.b/c.csv", Err("add it with bonfire dataset add"));
-    }
-
-    #[test]
-    fn validation_rows_need_no_column_that_is_not_used() {
-        let dir = tempfile::tempdir().unwrap();
-        let row = |i: u32| format!("{i},n{i},{}\n", i % 2);
-        let rows: String = (0..20).map(row).collect();
-        let text = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: linear }\ndata: { dataset: d.csv, valid: v.csv, label: y }\n";
-        for (name, content) in [
-            ("d.csv", format!("x,name,y\n{rows}")),
-            ("v.csv", "x,y\n3,0\n5,1\n".to_owned()),
-            ("a.yaml", text.to_owned()),
-        ] {
-            std::fs::write(dir.path().join(name), content).unwrap();
-        }
-        read(&dir.path().join("a.yaml")).check_data().unwrap();
-    }
-
-    #[test]
-    fn validation_rows_are_checked_before_a_join() {
-        let dir = tempfile::tempdir().unwrap();
-        let row = |i: u32| format!("{i},2024-01-{},n{i},{}\n", i + 10, i % 2);
-        let rows: String = (0..20).map(row).collect();
-        let text = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: linear }\ndata: { dataset: d.csv, valid: v.csv, label: y, join: [f], entity: id, time: at }\n";
-        std::fs::write(dir.path().join("d.csv"), format!("id,at,name,y\n{rows}")).unwrap();
-        std::fs::write(dir.path().join("a.yaml"), text).unwrap();
-        let check = |valid: &str| {
-            std::fs::write(dir.path().join("v.csv"), valid).unwrap();
-            let checked = read(&dir.path().join("a.yaml")).check_data();
-            checked.err().map_or_else(String::new, |e| e.to_string())
-        };
-        // The column `name` is not used, since it is different in each row.
-        assert_eq!(check("id,at,y\n3,2024-02-01,0\n5,2024-02-02,1\n"), "");
-        for (valid, missing) in [
-            ("id,y\n3,0\n5,1\n", "at"),
-            ("id,at\n3,2024-02-01\n5,2024-02-02\n", "y"),
-        ] {
-            let expected = format!("a.yaml:6:32: data.valid: has no column {missing:?}");
-            let found = check(valid);
-            assert!(found.contains(&expected), "{found}");
-        }
-    }
-
-    #[test]
-    fn problems_with_the_data_have_a_position_in_the_spec() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("a.yaml");
-        let text = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: linear }\ndata:\n  dataset: none.csv\n  label: y\n";
-        std::fs::write(&path, text).unwrap();
-        let found = read(&path).check_data().unwrap_err().to_string();
-        assert!(
-            found.contains("a.yaml:7:12: data.dataset: cannot read"),
-            "{found}"
-        );
-        std::fs::write(dir.path().join("none.csv"), "x,z\n1,a\n2,b\n").unwrap();
-        let found = read(&path).check_data().unwrap_err().to_string();
-        assert!(found.contains("a.yaml:8:10: data.label"), "{found}");
-    }
-}
+mod tests;

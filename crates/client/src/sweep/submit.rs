@@ -354,7 +354,12 @@ async fn prepare_valid(
         SpecRows::Files(source) => {
             let mut options = file.check_valid_data(&dataset.1.columns, dataset.1.rows)?;
             options.read_as_in(dataset.1);
-            let name = usable_name(client, valid_name(source, dataset.0)).await?;
+            let name = if file.spec.awaits_rows() {
+                derived_name(dataset.0, "-valid")
+            } else {
+                valid_name(source, dataset.0)
+            };
+            let name = usable_name(client, name).await?;
             let import = Import {
                 source,
                 display_name: None,

@@ -25,7 +25,9 @@ pub struct Act {
 pub fn act_of(command: &Command) -> Option<(Option<SweepId>, String, WallMs)> {
     let text = |text: &str| text.to_owned();
     Some(match command {
-        Command::SubmitSweep { at, .. } => (None, text(SUBMITTED), *at),
+        Command::SubmitSweep { at, .. } | Command::SubmitSteps { at, .. } => {
+            (None, text(SUBMITTED), *at)
+        }
         Command::ControlSweep { sweep, action, at } => {
             let what = match action {
                 SweepAction::Pause | SweepAction::SetAside => "paused",
@@ -83,24 +85,30 @@ impl Cluster {
             self.library.owners.insert(name, by.clone());
         }
         // A repeated submission creates no sweep, and so changes no owner.
-        if let Some(created) = self.sweeps.all.get_mut(&next) {
+        // A job that hands over inputs has the owner of its step, whoever has caused the job.
+        let is_submission = matches!(act, None | Some((None, ..)));
+        for (_, created) in self.sweeps.all.range_mut(next..).filter(|_| is_submission) {
             created.owner = Some(by.as_str().into());
         }
         let is_refused = effects.iter().any(|e| matches!(e, Effect::Refused(_)));
-        let created = effects.iter().find_map(|effect| match effect {
+        let created = effects.iter().filter_map(|effect| match effect {
             Effect::SweepCreated { sweep } => Some(*sweep),
             _ => None,
         });
-        if let Some((sweep, what, at)) = act.filter(|_| !is_refused)
-            && let Some(sweep) = sweep.or(created)
-        {
-            let acts = self.sweeps.acts.entry(sweep).or_default();
-            // A repeated submission returns the same sweep and must not be listed twice.
-            if !acts.iter().any(|act| act.what == what && act.at == at) {
-                acts.push(Act { at, by, what });
+        if let Some((sweep, what, at)) = act.filter(|_| !is_refused) {
+            for sweep in sweep.into_iter().chain(created.filter(|_| is_submission)) {
+                let acts = self.sweeps.acts.entry(sweep).or_default();
+                // A repeated submission returns the same sweep and must not be listed twice.
+                if !acts.iter().any(|act| act.what == what && act.at == at) {
+                    acts.push(Act {
+                        at,
+                        by: by.clone(),
+                        what: what.clone(),
+                    });
+                }
+                let excess = acts.len().saturating_sub(ACTS_MAX);
+                acts.drain(..excess);
             }
-            let excess = acts.len().saturating_sub(ACTS_MAX);
-            acts.drain(..excess);
         }
         effects
     }

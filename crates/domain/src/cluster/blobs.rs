@@ -78,6 +78,13 @@ impl Blobs {
         }
     }
 
+    /// Lets garbage count as fresh uploads again, which are only deleted when they are old.
+    pub(super) fn spare(&mut self, digests: &[Digest]) {
+        for digest in digests {
+            self.garbage.remove(digest);
+        }
+    }
+
     /// Removes the marks of blobs that have been deleted.
     pub(super) fn forget_condemned(&mut self, digests: &[Digest]) {
         for digest in digests {

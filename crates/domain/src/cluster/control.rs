@@ -54,7 +54,10 @@ impl Cluster {
             (SweepAction::Stop { reason }, SweepState::Running | SweepState::Paused) => {
                 Ok(self.stop_sweep(id, StopRequest::Limit, false, reason, at))
             }
-            (SweepAction::Delete, state) if state.is_terminal() => Ok(self.delete_sweep(id)),
+            (SweepAction::Delete, state) if state.is_terminal() => {
+                self.check_not_needed(id, |_| true)?;
+                Ok(self.delete_sweep(id))
+            }
             (SweepAction::Extend { limits }, _) => self.extend(id, limits, at),
             (SweepAction::Retry { spec }, _) => self.retry(id, spec.as_deref(), at),
             (SweepAction::Pause | SweepAction::SetAside, state) => refuse("pause", state),
@@ -161,11 +164,12 @@ impl Cluster {
         effects
     }
 
-    fn delete_sweep(&mut self, id: SweepId) -> Vec<Effect> {
+    pub(super) fn delete_sweep(&mut self, id: SweepId) -> Vec<Effect> {
         let Some(sweep) = self.sweeps.remove(id, self.applied) else {
             return vec![];
         };
         self.library.origins.remove(&id);
+        self.unlink_step(&sweep);
         for trial in sweep.trials() {
             self.release_checkpoints(&trial.checkpoints);
         }

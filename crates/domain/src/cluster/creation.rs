@@ -54,6 +54,7 @@ impl Cluster {
         let scheduler = Scheduler::new(kind, spec.objective.goal, spec.budget())
             .map_err(|e| unreadable(e.to_string()))?;
         let sources = self.sources(&spec)?;
+        let step = self.new_step(&spec)?;
         self.library.blobs.try_add_references(&spec.blobs())?;
         let id = SweepId(self.sweeps.next);
         self.sweeps.next += 1;
@@ -92,10 +93,14 @@ impl Cluster {
             kept: Kept::default(),
             outranked: BTreeSet::new(),
             attempt_notes: AttemptNotes::new(),
-            named: SweepFields::default(),
+            named: SweepFields {
+                step,
+                ..SweepFields::default()
+            },
             owner: None,
         };
         self.sweeps.insert(sweep, self.applied);
+        self.link_step(id);
         Ok(vec![Effect::SweepCreated { sweep: id }])
     }
 
@@ -108,6 +113,12 @@ impl Cluster {
     ) -> Outcome {
         let index = self.applied;
         let sweep = self.sweep_mut(id)?;
+        if sweep.awaits_steps() {
+            return Err(Refusal::wrong_state(
+                "waiting for other sweeps",
+                "create trials",
+            ));
+        }
         if first != sweep.next {
             return Err(Refusal::NotNext { next: sweep.next });
         }

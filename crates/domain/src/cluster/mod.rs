@@ -30,6 +30,7 @@ mod gpu_use;
 mod group;
 mod history;
 mod in_place;
+mod inputs;
 mod kept;
 mod library;
 mod named;
@@ -55,6 +56,7 @@ mod servers;
 mod snapshot;
 mod source;
 mod steering;
+mod steps;
 mod sweep;
 mod sweeps;
 mod trial;
@@ -76,6 +78,7 @@ pub(crate) use fork::check_program_parameters;
 pub use gpu_days::{Day, GpuTime, MeasuredLoad};
 pub use gpu_use::UserGpus;
 pub use group::MEMBERS_MAX;
+pub use inputs::{Input, TrialFiles};
 pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, list_names, not_kept_note};
 pub use library::Library;
 pub use observed::{Progress, SeenFiles};
@@ -135,6 +138,10 @@ impl Cluster {
         debug_assert!(index >= self.applied, "log applied out of order");
         self.applied = index;
         let metered = gpu_use::workers_of(&command);
+        let delivered = match &command {
+            Command::Deliver { delivery, .. } => Some(delivery.writer.id.trial.sweep),
+            _ => None,
+        };
         let outcome = match command {
             Command::Join {
                 info,
@@ -167,6 +174,13 @@ impl Cluster {
                 self.record_progress(jobs);
                 Ok(vec![])
             }
+            Command::SubmitSteps { steps, at } => self.submit_steps(steps, at),
+            Command::SetStepRows {
+                sweep,
+                before,
+                spec,
+                dataset,
+            } => self.set_step_rows(sweep, before, &spec, dataset),
             Command::Close(closure) => Ok(self.close(closure)),
             Command::Reopen { worker, device } => self.reopen_worker(worker, device),
             Command::KeepClosed { from, to, name } => {
@@ -340,7 +354,8 @@ impl Cluster {
                 self.meter(worker, at);
             }
         }
-        let effects = self.stop_each_member(effects);
+        let mut effects = self.stop_each_member(effects);
+        self.start_ready_steps(&mut effects, delivered);
         self.pause_unsafe_restarts(&effects);
         self.record_last_events(&effects);
         self.drop_outranked_checkpoints(&effects);

@@ -33,6 +33,7 @@ pub(crate) struct SweepFields {
     /// By the number of the trial.
     pub interruptions: BTreeMap<u32, super::in_place::Interruption>,
     pub observed: super::observed::Observed,
+    pub step: super::steps::StepState,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

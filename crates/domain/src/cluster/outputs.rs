@@ -107,6 +107,18 @@ impl Sweep {
         left.chain(of_events).chain(deleted).cloned().collect()
     }
 
+    /// A note on outputs that an attempt from `first` on has written, and that are still on its worker.
+    pub(super) fn left_on_worker(&self, number: u32, first: Attempt) -> Option<&String> {
+        let left = self.named.outputs.trials.get(&number)?.left.iter();
+        left.filter(|(attempt, _)| attempt.without_member() >= first)
+            .find_map(|(_, notes)| notes.first())
+    }
+
+    /// A note on outputs that were deleted instead of stored.
+    pub(super) fn deleted_outputs(&self, number: u32) -> Option<&String> {
+        self.named.outputs.trials.get(&number)?.deleted.first()
+    }
+
     /// Whether the worker of a trial's last attempt has delivered its outputs.
     pub(crate) fn has_delivered(&self, trial: &Trial) -> bool {
         let members = trial.history.last().map_or(0, |last| last.attempt.member());

@@ -14,7 +14,9 @@ impl Sweep {
 
     /// Whether it should run, but none of its trials has a worker.
     pub fn is_waiting(&self) -> bool {
-        self.runs_on_workers() && self.running().is_empty()
+        self.state == super::SweepState::Running
+            && !self.spec.is_external()
+            && self.running().is_empty()
     }
 }
 

@@ -333,6 +333,7 @@ impl Cluster {
     }
 
     pub(super) fn delete_checkpoint(&mut self, id: TrialId, step: u64) -> Outcome {
+        self.check_not_handed_over(id, step)?;
         let sweep = self.sweep_mut(id.sweep)?;
         let fork_step = sweep.fork_step(id.number);
         let trial = sweep.live_mut(id.number)?;

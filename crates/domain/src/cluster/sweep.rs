@@ -262,6 +262,9 @@ impl Sweep {
 
     /// How long the sweep has run, in milliseconds.
     pub fn running_ms(&self, wall: WallMs) -> u64 {
+        if self.awaits_steps() {
+            return 0;
+        }
         let since_start = self
             .running_since
             .map_or(0, |since| wall.0.saturating_sub(since.0));
@@ -270,7 +273,7 @@ impl Sweep {
 
     /// Whether the sweep runs, and workers train its trials.
     pub fn runs_on_workers(&self) -> bool {
-        self.state == SweepState::Running && !self.spec.is_external()
+        self.state == SweepState::Running && !self.spec.is_external() && !self.awaits_steps()
     }
 
     /// The trial that a client got with this request, if it still has it.

@@ -45,13 +45,14 @@ fn of_sweep(sweep: &Sweep) -> Vec<Digest> {
         outranked: _,
         attempt_notes: _,
         owner: _,
-        named: SweepFields { outputs, earlier_commands: _, program_replaced: _, packages: _, interruptions: _, observed: _ },
+        named: SweepFields { outputs, earlier_commands: _, program_replaced: _, packages: _, interruptions: _, observed: _, step },
         id: _, name: _, request: _, spec_text: _, dataset: _, state: _, reason: _, started: _, ended: _, running_since: _, ran_ms: _,
         next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,
         finished_live: _, metrics: _, sources: _, promoted_early: _, report_times: _, steering: _, kept: _,
     } = sweep;
     let mut digests = spec.blobs();
     digests.extend(outputs.digests());
+    digests.extend(step.digests());
     for trial in sweep.trials() {
         digests.extend(of_trial(&trial));
     }

@@ -1,5 +1,8 @@
 //! Collects the load of GPUs and the progress of jobs, and writes both to the log now and then. No decision depends on these readings.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 
 use super::{Action, Leader, Pending, Time};

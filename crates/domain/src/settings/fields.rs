@@ -13,7 +13,7 @@
 use self::OlderWorkers::{Ignore, Need};
 use super::{
     DEFAULT_TIME, DOTS_EXPONENTS, GPU_IN_PERCENT, IDLE_LIMIT, ROWS_VERSION, RUNS_ONCE,
-    RUST_PROGRAMS, SEEN_BY_CLIENT, SMALL_CATEGORIES,
+    RUST_PROGRAMS, SEEN_BY_CLIENT, SMALL_CATEGORIES, STEPS,
 };
 use crate::{search, spec};
 
@@ -47,7 +47,9 @@ macro_rules! enums {
 
 const FIELDS: &[(&str, OlderWorkers)] = structs! {
     spec::Spec [name, trials, program, data, task, model, loss, optimizer, schedule, train, objective, search, resources, limits,
-        checkpoint, retry, tracking];
+        checkpoint, retry, tracking]
+        + step => (STEPS, Need("inputs"));
+    spec::Step [after, inputs, rows, inputs_of, hands_over, file];
     spec::Program [command, files, archive, setup, env, secrets, serve, by_steps, pauses, env_names, keep, metrics, image, image_file,
         image_digest, groups, checkpoint_files]
         + tensorboard => ("metrics: tensorboard", Need("tensorboard"))

@@ -95,5 +95,6 @@ pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> 
         &spec,
         &trial.parameters,
         has_resumed.then_some("$BONFIRE_RESUME".as_ref()),
+        None,
     ))
 }

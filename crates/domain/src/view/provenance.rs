@@ -16,7 +16,7 @@ use crate::spec::{Spec, TrialValue};
 /// Maximum number of characters of a command in a list.
 const LISTED_COMMAND_MAX: usize = 500;
 /// Keys of a spec that have no effect on a result, or that another group shows.
-const NO_SETTINGS: &str = "kind version name description tracking notify search command env train.seed data.dataset data.valid data.files";
+const NO_SETTINGS: &str = "kind version name description tracking notify search command env train.seed data.dataset data.valid data.files after inputs";
 
 /// Texts by their names.
 pub type Facts = BTreeMap<String, String>;
@@ -121,7 +121,7 @@ pub fn value_name(spec: &Spec) -> String {
 /// The command of a program without a search, for lists.
 pub fn job_command(spec: &Spec) -> Option<String> {
     let program = spec.program.as_ref().filter(|_| spec.search.is_none())?;
-    let mut line = shell_line(&command_of(program, spec, &BTreeMap::new(), None));
+    let mut line = shell_line(&command_of(program, spec, &BTreeMap::new(), None, None));
     if let Some((end, _)) = line.char_indices().nth(LISTED_COMMAND_MAX) {
         line.replace_range(end.., "...");
     }
@@ -203,6 +203,12 @@ pub fn provenance(
         .file_sources()
         .map(|source| (source.key(), source.text.to_owned()))
         .collect();
+    data.extend(
+        sweep
+            .inputs()
+            .iter()
+            .map(|(name, input)| (format!("inputs.{name}"), input.describe())),
+    );
     if let Some(rows) = &spec.data {
         data.insert("data.dataset".to_owned(), rows.dataset.clone());
         data.extend(

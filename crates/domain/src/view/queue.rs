@@ -58,6 +58,9 @@ pub struct WaitingEntry {
     pub reason: String,
     /// The GPUs that are kept for it, such as `second cuda:1`.
     pub kept: Vec<String>,
+    /// The sweeps that must succeed first. Until then, this sweep is listed last, and its position gives it no claim.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<String>,
     /// The command of a program without a search.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
@@ -190,6 +193,7 @@ fn waiting(
     // These wait for something else than their turn, such as the pause after a failure.
     reasons.retain(|id, _| cluster.sweep(*id).is_some_and(Sweep::is_waiting));
     line.extend(reasons);
+    line.sort_by_key(|(id, _)| cluster.sweep(*id).is_some_and(Sweep::awaits_steps));
     let mut kept: BTreeMap<SweepId, BTreeSet<String>> = BTreeMap::new();
     for (slot, sweep) in leader.reserved() {
         kept.entry(sweep)
@@ -207,6 +211,10 @@ fn waiting(
             gpus: gpus(sweep, sweep.spec.resources.min_workers()),
             priority: sweep.spec.resources.priority,
             submitted: time_text(sweep.started),
+            after: sweep
+                .awaited()
+                .filter_map(|id| Some(cluster.sweep(id)?.name.clone()))
+                .collect(),
             command: super::job_command(&sweep.spec),
             reason: reason.trim_start_matches("waits: ").to_owned(),
             kept: kept

@@ -88,6 +88,10 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         checkpoints: checkpoints(sweep, &trial),
         spec: spec.map_or(serde_json::Value::Null, |mut spec| {
             spec.tracking.notify.url = crate::spec::hidden_address(&spec.tracking.notify.url);
+            // Refits and registered models take this spec, and need the rows, but not the steps that have made the rows.
+            if spec.program.is_none() {
+                *spec.step = Default::default();
+            }
             spec.resolved()
         }),
         dataset: sweep.dataset.map(|d| d.hex()),

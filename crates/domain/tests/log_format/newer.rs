@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::command::Command;
+use bonfire_domain::cluster::{Day, GpuTime, MeasuredLoad, Progress};
+use bonfire_domain::command::{Command, NewStep};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::{Failure, failed};
 use bonfire_domain::hold::Closure;
@@ -142,6 +143,54 @@ pub fn examples() -> Vec<(&'static str, Command)> {
                 id,
                 worker: WorkerId(0xfeed),
                 at,
+            },
+        ),
+        (
+            "record-gpu-loads",
+            Command::RecordGpuLoads {
+                loads: vec![MeasuredLoad {
+                    day: Day(20_000),
+                    user: Some("ann".to_owned()),
+                    time: GpuTime {
+                        held: 1,
+                        measured: 3,
+                        busy: 2,
+                    },
+                }],
+                at,
+            },
+        ),
+        (
+            "record-progress",
+            Command::RecordProgress(vec![(
+                id,
+                Progress {
+                    epoch: 2,
+                    step: 300,
+                },
+            )]),
+        ),
+        (
+            "submit-steps",
+            Command::SubmitSteps {
+                steps: vec![NewStep {
+                    request: 7,
+                    name: "a-b".to_owned(),
+                    spec: "{}".to_owned(),
+                    dataset: Some(Digest::of(b"rows")),
+                    origin: Default::default(),
+                    hand_over: Some("[]".to_owned()),
+                }],
+                at,
+            },
+        ),
+        (
+            "set-step-rows",
+            Command::SetStepRows {
+                sweep: id.trial.sweep,
+                before: Digest::of(b"rows"),
+                spec: "{}".to_owned(),
+                dataset: Digest::of(b"rows"),
             },
         ),
     ]

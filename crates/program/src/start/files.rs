@@ -96,6 +96,9 @@ impl ProgramLaunch<'_> {
         if let Some(folder) = &self.local.data_folder {
             set_path(&mut self.variables, "BONFIRE_DATA", folder);
         }
+        if let Some(folder) = &self.local.inputs_folder {
+            set_path(&mut self.variables, "BONFIRE_INPUTS", folder);
+        }
         if let Some(address) = &self.local.data_address {
             self.variables
                 .0

@@ -97,6 +97,8 @@ pub struct LocalProgram {
     pub data: Vec<LocalBlob>,
     /// The folder with `data.files`, or with `data.stream` the address at which they are read.
     pub data_folder: Option<PathBuf>,
+    /// The folder in the cache that has all `inputs`.
+    pub inputs_folder: Option<PathBuf>,
     pub data_address: Option<String>,
     /// Data folder of the worker, where the results of `setup` are kept.
     pub worker_dir: PathBuf,

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use bonfire_client::{Client, Error, cannot_write};
 use bonfire_domain::Digest;
-use bonfire_domain::checkpoint::{CheckpointManifest, CheckpointPart, MANIFEST_BYTES_MAX};
+use bonfire_domain::checkpoint::{
+    CheckpointManifest, CheckpointPart, MANIFEST_BYTES_MAX, ORIGIN_FILE,
+};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::view::CheckpointDocument;
 use bonfire_proto::blobs::signed::{piece_count, piece_range};
@@ -17,8 +19,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Name of the part with the files that a program has saved, as an archive.
 const FILES: &str = "files";
-/// The file among the further ones in which a worker notes where the program has written a checkpoint.
-const ORIGIN: &str = ".bonfire-checkpoint.json";
 
 /// The extensions of tables, scripts and specs.
 const INPUTS: [&str; 10] = [
@@ -198,7 +198,7 @@ pub async fn export_all(
         unpack_part(client, trial, part, &unpacked, to).await?;
     }
     // Only checkpoints of `checkpoint.files` have it.
-    let _ = fs::remove_file(unpacked.join(ORIGIN));
+    let _ = fs::remove_file(unpacked.join(ORIGIN_FILE));
     fs::rename(unpacked, to).map_err(cannot_write(to))
 }
 

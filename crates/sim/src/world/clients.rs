@@ -96,13 +96,15 @@ impl World<'_> {
         }
         // Repeated with the same request until it is acknowledged.
         self.queue.after(2_000, Event::Submit { spec_index });
-        let command = Command::CreateSweep {
-            request: spec_index as u64 + 1,
-            name: name.clone(),
-            spec: spec.canonical(),
-            dataset: None,
-            at: self.time().wall,
-        };
+        let command = self
+            .submission_of_steps()
+            .unwrap_or_else(|| Command::CreateSweep {
+                request: spec_index as u64 + 1,
+                name: name.clone(),
+                spec: spec.canonical(),
+                dataset: None,
+                at: self.time().wall,
+            });
         let is_sent = self.send_command(Some(spec_index), command)?;
         if is_sent && self.has_bug(PlantedBug::AnswersEarly) {
             self.acknowledged.insert(name);

@@ -53,6 +53,7 @@ impl Spec {
             checkpoint: self.checkpoint,
             retry: self.retry,
             tracking: self.tracking.clone(),
+            step: self.step.clone(),
         }
     }
 }

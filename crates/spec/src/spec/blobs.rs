@@ -15,7 +15,7 @@ impl Spec {
         let Spec {
             program, model, data,
             name: _, trials: _, task: _, loss: _, optimizer: _, schedule: _, train: _, objective: _, search: _, resources: _,
-            limits: _, checkpoint: _, retry: _, tracking: _,
+            limits: _, checkpoint: _, retry: _, tracking: _, step: _,
         } = self;
         let files = program.iter().flat_map(|program| of_program(program));
         let networks = data.iter().flat_map(|data| data.networks()).flat_map(|network| network.blobs());

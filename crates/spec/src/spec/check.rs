@@ -96,6 +96,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
         space::read(root, &mut spec, sink);
     }
     super::shards::choose(&mut spec);
+    super::pipeline::complete(root, &mut spec, sink);
     super::trees::check_written(root, &spec, sink);
     super::trial_value::complete(&mut spec);
     program::check_placeholders(root, &spec, sink);

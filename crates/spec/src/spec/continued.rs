@@ -48,7 +48,8 @@ impl SpecText {
             }
             new.limit.forgiven = old.limit.forgiven;
         }
-        if !wanted.objective.is_same(&stored.objective) {
+        wanted.step.file = stored.step.file;
+        if wanted.step != stored.step || !wanted.objective.is_same(&stored.objective) {
             return None;
         }
         wanted.objective.value = stored.objective.value;

@@ -111,6 +111,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             attempts: 3,
             lost: LOST_RETRIES,
         },
+        step: Box::default(),
         tracking: TrackingSpec {
             experiment: String::new(),
             tags: BTreeMap::new(),

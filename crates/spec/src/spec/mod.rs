@@ -31,6 +31,7 @@ mod notify;
 mod objectives;
 mod optimizer;
 mod overrides;
+mod pipeline;
 mod pretrained;
 mod probe;
 mod problem;
@@ -83,6 +84,7 @@ pub use objectives::warnings;
 pub use optimizer::{
     ClassWeights, LossSpec, OptimizerKind, OptimizerSpec, ScheduleKind, ScheduleSpec,
 };
+pub use pipeline::{INPUTS, InputSource, STEPS_MAX, Step, order_steps, split_documents};
 pub use pretrained::{PretrainedSpec, TrainedPart};
 pub(crate) use probe::{candidates, meet_conditions};
 pub use problem::{Pos, Problem, render_problems};
@@ -130,6 +132,8 @@ pub struct Spec {
     pub checkpoint: CheckpointSpec,
     pub retry: RetrySpec,
     pub tracking: TrackingSpec,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub step: Box<Step>,
 }
 
 /// Who runs the trials.

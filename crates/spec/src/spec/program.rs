@@ -145,7 +145,7 @@ impl Program {
     }
 
     /// Takes what was added to the program of a sweep when it was submitted, or later.
-    pub(super) fn complete_from(&mut self, stored: &Program) {
+    pub fn complete_from(&mut self, stored: &Program) {
         self.archive = stored.archive;
         self.account = stored.account.clone();
         self.runs_once = stored.runs_once;
@@ -175,10 +175,12 @@ impl Program {
 }
 
 /// Keys and groups that programs support.
-pub(super) const KEYS: [&str; 32] = [
+pub(super) const KEYS: [&str; 34] = [
     "kind",
     "version",
     "name",
+    "after",
+    "inputs",
     "command",
     "files",
     "build",

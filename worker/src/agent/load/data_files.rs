@@ -2,6 +2,7 @@
 
 mod folder;
 mod in_place;
+mod inputs;
 mod seal;
 
 use std::collections::BTreeMap;
@@ -75,7 +76,9 @@ impl Loader {
         let turn = self.fetcher.cache.transfer_lock(sources.key);
         let turn = turn.lock_owned().await;
         if !program.streams {
-            let used = self.use_folder(order, &sources, Arc::new(turn)).await?;
+            let used = self
+                .use_data_folder(order, &sources, Arc::new(turn))
+                .await?;
             local.data_folder = Some(used.path());
             return Ok(Some(DataFiles::Folder { _use: used }));
         }

@@ -54,7 +54,8 @@ impl Loader {
                 order.id,
                 from,
                 metrics_file,
-                Spec::from_canonical(&order.spec).is_ok_and(|spec| is_job(&spec)),
+                Spec::from_canonical(&order.spec)
+                    .is_ok_and(|spec| is_job(&spec) || spec.step.hands_over),
             )
         };
         let variables = self.host.proxy.as_ref().map(add).transpose();

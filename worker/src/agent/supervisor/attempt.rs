@@ -46,7 +46,7 @@ pub(super) struct ActiveAttempt {
     /// Has the working directory of its program. Set until the outputs are stored.
     pub(super) folder: Option<LockedTrialFolder>,
     /// Lets its program read `data.files`.
-    pub(super) data_files: Option<DataFiles>,
+    pub(super) data_files: Vec<DataFiles>,
     /// Whether its executor has got the order to begin.
     pub(super) has_begun: bool,
     pub(super) uploads: CheckpointUploads<WrittenCheckpoint>,
@@ -89,7 +89,7 @@ impl ActiveAttempt {
             pins: Vec::new(),
             blob_server: None,
             folder: None,
-            data_files: None,
+            data_files: Vec::new(),
             has_begun: false,
             uploads: CheckpointUploads::new(QueueRetention::default()),
             upload_task: None,

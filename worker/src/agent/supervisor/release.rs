@@ -48,7 +48,7 @@ impl SlotSupervisors {
                 promised += needed;
                 attempt.has_released_slot = true;
                 attempt.listening = None;
-                attempt.data_files = None;
+                attempt.data_files.clear();
                 attempt.pins.clear();
                 inputs.extend([
                     SessionInput::Executor {

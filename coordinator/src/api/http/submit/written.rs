@@ -46,6 +46,9 @@ pub(super) fn name_versions(
     spec: &mut Spec,
     library: &Library,
 ) -> Result<Option<Digest>, Vec<Problem>> {
+    if spec.awaits_rows() {
+        return Ok(None);
+    }
     let Some(data) = &mut spec.data else {
         return name_file_versions(spec, library).map(|()| None);
     };

@@ -106,6 +106,10 @@ impl Agenda {
                 closed.push(id);
                 continue;
             };
+            // A step gets its place in the queue when its predecessors have succeeded. A cancelled step must still be ended.
+            if sweep.awaits_steps() && decide_ending(sweep).is_none() {
+                continue;
+            }
             let (turn, ran_ms) = match before {
                 Some(was) if was.held > 0 => (was.rank.turn, was.ran_ms + time.now.since(was.seen)),
                 Some(was) => (was.rank.turn, was.ran_ms),

@@ -214,6 +214,7 @@ impl ProgramLaunch<'_> {
         let cache = local.data.first().and_then(|file| file.path.parent());
         mounts.extend(cache.map(|cache| (cache.to_owned(), false)));
         mounts.extend(local.data_folder.clone().map(|folder| (folder, false)));
+        mounts.extend(local.inputs_folder.clone().map(|folder| (folder, false)));
         mounts.into_iter().collect()
     }
 }

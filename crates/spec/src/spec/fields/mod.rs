@@ -37,6 +37,7 @@ mod dataset;
 mod deployment;
 mod feature_view;
 mod model;
+mod pipeline;
 mod program;
 mod scheduler;
 mod search;
@@ -48,6 +49,7 @@ use super::field::Table;
 /// In the order in which they are documented.
 pub(super) const SWEEP: Table = Table(&[
     top::HEAD,
+    pipeline::FIELDS,
     program::FIELDS,
     data::FIELDS,
     top::TASK,

@@ -10,6 +10,7 @@ use super::super::problem::{Pos, Sink};
 use super::super::tree::{Content, Node};
 use super::super::{SEED, Spec, suggest};
 use super::{Program, parameter_names};
+use crate::spec::INPUTS;
 
 /// The placeholder for the planned number of epochs, unless a parameter has this name.
 pub const EPOCHS: &str = "epochs";
@@ -193,7 +194,8 @@ fn problem(
         Piece::Text(_) | Piece::Parameter(SEED) => None,
         Piece::Parameter(name) if names.contains(name) => None,
         Piece::Parameter(super::here::TRIAL) if spec.program.iter().any(|program| program.here.is_some()) => None,
-Piece::Parameter(EPOCHS) => (!spec.has_planned_length())
+Piece::Parameter(key) if key.starts_with(INPUTS) => spec.step.unknown_input(key),
+        Piece::Parameter(EPOCHS) => (!spec.has_planned_length())
             .then(|| "{epochs} needs a number of epochs: set train.epochs".to_owned()),
         Piece::Parameter(RESUME) => argument.contains(char::is_whitespace).then(|| {
             "an argument with {resume} is left out as a whole at the first start: write an option and its value as [--resume, \"{resume}\"], or in a shell command as {resume?--resume} $BONFIRE_RESUME".to_owned()

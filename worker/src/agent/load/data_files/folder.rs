@@ -1,4 +1,4 @@
-//! Unpacks `data.files` into a folder in the cache, which trials use one after the other or together.
+//! Unpacks `data.files` or `inputs` into a folder in the cache, which trials use one after the other or together.
 //!
 //! The folder is read-only, and a trial that finds it unused checks it first. But permissions do not stop root. So if the worker runs
 //! as root, each trial that runs at the same time gets a copy of its own, as far as the cache has room.
@@ -18,15 +18,15 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{Sources, seal};
 use crate::agent::blobs::cache::{Cache, Pin};
-use crate::agent::blobs::fetcher::BlobFetcher;
+use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 use crate::agent::blobs::on_cache;
-use crate::agent::load::{Loader, from_data_error};
+use crate::agent::load::{Loader, Stage, from_data_error};
 use crate::agent::proxy::files::Source;
 
 /// What a file needs on the disk in addition to its bytes, at most: the rest of its last block.
-const FILE_BYTES: u64 = 4_096;
+pub(super) const FILE_BYTES: u64 = 4_096;
 /// Packs that are downloaded before they are unpacked and can be deleted.
-const PACKS_AT_A_TIME: usize = 8;
+pub(super) const PACKS_AT_A_TIME: usize = 8;
 
 /// The copies that attempts use, by the key of their sources and their number.
 pub(super) type FolderUsers = Mutex<BTreeMap<(Digest, u32), Weak<Unpacked>>>;
@@ -44,6 +44,17 @@ pub(super) struct Unpacked {
     _pins: Vec<Pin>,
 }
 
+/// What a folder is made of.
+pub(super) struct FolderPlan<'a> {
+    /// The key in the spec.
+    pub setting: &'static str,
+    /// What to do if the folder is too large for a worker.
+    pub remedy: &'static str,
+    pub key: Digest,
+    pub bytes: u64,
+    pub blobs: &'a [DatasetFile],
+}
+
 impl FolderUse {
     pub(super) fn path(&self) -> PathBuf {
         seal::files_in(&self.0.entry)
@@ -51,19 +62,52 @@ impl FolderUse {
 }
 
 impl Loader {
-    pub(super) async fn use_folder(
+    pub(super) async fn use_data_folder(
         &self,
         order: &StartOrder,
         sources: &Sources,
         turn: Turn,
     ) -> Result<FolderUse, AttemptEnd> {
+        let plan = FolderPlan {
+            setting: "data.files",
+            remedy: "set data.stream: true and read them with bonfire.Dataset",
+            key: sources.key,
+            bytes: sources
+                .trees
+                .iter()
+                .map(|(_, tree, _)| tree.bytes + tree.files * FILE_BYTES)
+                .sum(),
+            blobs: &sources.blobs,
+        };
+        let turn = &turn;
+        self.use_folder(order, plan, turn, |entry, keeps_packs| async move {
+            self.unpack(sources, &entry, keeps_packs, turn).await
+        })
+        .await
+    }
+
+    /// `fill` gets the new entry of the cache, and whether the downloaded blobs may stay.
+    pub(super) async fn use_folder<F: Future<Output = Result<(), AttemptEnd>>>(
+        &self,
+        order: &StartOrder,
+        plan: FolderPlan<'_>,
+        turn: &Turn,
+        fill: impl FnOnce(PathBuf, bool) -> F,
+    ) -> Result<FolderUse, AttemptEnd> {
+        let FolderPlan {
+            setting,
+            remedy,
+            key,
+            bytes,
+            blobs,
+        } = plan;
         let users = || {
             self.files
                 .folders
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
         };
-        let key = sources.key;
+
         let trial = order.id.trial;
         let used: BTreeMap<u32, Arc<Unpacked>> = users()
             .range((key, 0)..=(key, u32::MAX))
@@ -75,49 +119,45 @@ impl Loader {
             return Ok(FolderUse(Arc::clone(copy)));
         }
         let number = (0..u32::MAX).find(|n| !used.contains_key(n)).unwrap_or(0);
-        let sizes = sources
-            .trees
-            .iter()
-            .map(|(_, tree, _)| tree.bytes + tree.files * FILE_BYTES);
+
         let own = BlobRef {
             digest: Digest::of(&[&key.0[..], &number.to_le_bytes()].concat()),
-            bytes: sizes.sum(),
+            bytes,
         };
         let mut pins = vec![self.fetcher.cache.pin([own.digest])];
         // If the packs fit too, they stay, so that another copy needs no download.
         let folder = DatasetFile { blob: own, rows: 0 };
-        let keeps_packs = self
-            .claim(&[&sources.blobs[..], &[folder]].concat(), &mut pins)
-            .await?;
+        let keeps_packs = self.claim(&[blobs, &[folder]].concat(), &mut pins).await?;
         if let Some(copy) = used.into_values().next().filter(|_| !keeps_packs) {
-            let text = "trials that run at the same time share the folder of data.files, and can change its files because their worker runs as root: \
-                        start it as another user, raise its cache_bytes_max to make room for copies, or use data.stream";
-            self.warner(order)("data-files-shared", text.to_owned());
+            let text = format!(
+                "trials that run at the same time share the folder of {setting}, and can change its files because their worker runs as root: \
+                        start it as another user, raise its cache_bytes_max to make room for copies, or {remedy}"
+            );
+            self.warner(order)("data-files-shared", text);
             return Ok(FolderUse(copy));
         }
         let fits = keeps_packs || self.claim(&[folder], &mut pins).await?;
-        let source = sources.blobs.first().map_or(key, |file| file.blob.digest);
+        let source = blobs.first().map_or(key, |file| file.blob.digest);
         let entry = self.fetcher.cache.derived_path(own.digest, source);
         if !self
-            .in_turn(&turn, &entry, |_, entry| Ok(seal::is_intact(entry)))
+            .in_turn(turn, &entry, |_, entry| Ok(seal::is_intact(entry)))
             .await?
         {
             if !fits {
-                let remedy = "set data.stream: true and read them with bonfire.Dataset";
                 self.check_disk(own.bytes, remedy).await?;
                 let text = format!(
-                    "data.files needs {} MiB on each worker, which exceeds the limit of a cache (cache_bytes_max), so other sweeps download it again; \
+                    "{setting} needs {} MiB on each worker, which exceeds the limit of a cache (cache_bytes_max), so other sweeps download it again; \
                      to download only what is read there, {remedy}",
                     own.bytes.div_ceil(1 << 20)
                 );
                 self.warner(order)("data-files-large", text);
             }
-            self.in_turn(&turn, &entry, move |cache, entry| {
+            self.in_turn(turn, &entry, move |cache, entry| {
                 cache.create_folder(entry, own.bytes)
             })
             .await?;
-            self.unpack(sources, &entry, keeps_packs, &turn).await?;
-            self.in_turn(&turn, &entry, |_, entry| seal::seal(entry))
+            fill(entry.clone(), keeps_packs).await?;
+            self.in_turn(turn, &entry, |_, entry| seal::seal(entry))
                 .await?;
         }
         let copy = Arc::new(Unpacked {
@@ -145,6 +185,26 @@ impl Loader {
             work(cache, &entry)
         });
         done.await?.map_err(not_written)
+    }
+
+    /// Downloads blobs into the cache at the same time. `verifies`: the content of a cached blob is checked too.
+    pub(super) async fn fetch_counted(
+        &self,
+        blobs: Vec<BlobRef>,
+        stage: &Arc<Stage>,
+        verifies: bool,
+    ) -> Result<(), FetchError> {
+        let fetch = |fetcher: BlobFetcher, blob: BlobRef| {
+            let count = stage.counter();
+            let fetcher = fetcher.with_progress(count.clone());
+            async move {
+                fetcher
+                    .fetch(blob, verifies)
+                    .await
+                    .map(|()| count(blob.bytes))
+            }
+        };
+        self.fetcher.transfer_all(blobs, fetch).await.map(drop)
     }
 
     /// Downloads the next packs while the last ones are unpacked.
@@ -178,12 +238,7 @@ impl Loader {
                     .iter()
                     .map(|pack| self.fetcher.cache.pin([pack.digest]))
                     .collect();
-                let fetch = |fetcher: BlobFetcher, blob: BlobRef| {
-                    let count = stage.counter();
-                    let fetcher = fetcher.with_progress(count.clone());
-                    async move { fetcher.fetch(blob, false).await.map(|()| count(blob.bytes)) }
-                };
-                let fetched = self.fetcher.transfer_all(packs.to_vec(), fetch).await;
+                let fetched = self.fetch_counted(packs.to_vec(), &stage, false).await;
                 fetched.map_err(from_data_error)?;
                 for pin in pins {
                     // If this fails, unpacking has, and its error counts.
@@ -227,5 +282,8 @@ fn unpack_all(
 }
 
 fn not_written(error: impl std::fmt::Display) -> AttemptEnd {
-    failed(Failure::Io, format!("cannot unpack data.files: {error}"))
+    failed(
+        Failure::Io,
+        format!("cannot unpack data.files or inputs: {error}"),
+    )
 }

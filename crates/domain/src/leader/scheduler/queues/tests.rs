@@ -248,6 +248,47 @@ fn the_work_does_not_grow_with_the_number_of_waiting_sweeps() {
     }
 }
 
+#[test]
+fn waiting_steps_add_no_work_and_gain_no_place() {
+    let work = |steps: usize| {
+        let mut fleet = Fleet::new(&[&["cpu"]], false);
+        let job = canonical("resources: { slots: 1 }");
+        fleet.submit(&job);
+        fleet.settle();
+        let first = &fleet.cluster.sweep(SweepId(0)).unwrap().name;
+        let step = canonical(&format!("resources: {{ slots: 1 }}\nafter: {first}"));
+        // All belong to one user, since fair shares would change the order.
+        for _ in 0..steps {
+            fleet.submitted = 0;
+            fleet.submit(&step);
+        }
+        let before = SWEEPS_READ.get();
+        for _ in 0..4 {
+            fleet.submitted = 0;
+            fleet.submit(&job);
+            fleet.tick();
+            fleet.settle();
+        }
+        let reads = SWEEPS_READ.get() - before;
+        for _ in 0..5 {
+            fleet.end(0, AttemptEnd::Reached);
+            fleet.settle();
+        }
+        // The jobs were submitted after the steps, but before the steps were ready.
+        for sweep in fleet.cluster.sweeps() {
+            assert_eq!(
+                sweep.state.is_terminal(),
+                sweep.spec.step.after.is_empty(),
+                "{}",
+                sweep.name
+            );
+            assert!(!sweep.awaits_steps());
+        }
+        reads
+    };
+    assert_eq!(work(1_000), work(2));
+}
+
 /// Trains a linear model. `data`: further keys of it.
 fn linear(data: &str) -> String {
     let text = format!(

@@ -1,0 +1,147 @@
+//! The routes of pipelines: for the client that submits the steps, for their hand-over jobs, and for workers that need their inputs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use axum::{Json, Router};
+use bonfire_domain::admit::Stage;
+use bonfire_domain::command::Command;
+use bonfire_domain::effect::Refusal;
+use bonfire_domain::inputs::InputFolder;
+use bonfire_domain::spec::{STEPS_MAX, Spec};
+use bonfire_domain::{TrialId, select};
+use bonfire_proto::bodies::{StepBody, StepRows};
+use bonfire_proto::wire::Submit;
+
+use super::asks::command_error;
+use crate::api::commands::{CommandError, check_completed, find};
+use crate::api::context::Context;
+use crate::api::steps;
+use crate::app::AppError;
+use crate::config::store::StoreFault;
+use crate::duties::admit::admit;
+
+/// All steps become one entry of the log.
+const BODY_BYTES_MAX: usize = 8 << 20;
+const NO_SUCH_SWEEP: AppError = AppError::Refused(Refusal::NoSuchSweep);
+
+pub(super) fn routes() -> Router<Context> {
+    Router::new()
+        .route("/v1/steps", post(submit))
+        .route("/v1/steps/{name}/rows", post(set_rows))
+        .route("/v1/inputs", post(inputs))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+}
+
+impl IntoResponse for CommandError {
+    fn into_response(self) -> Response {
+        command_error(&self)
+    }
+}
+
+async fn submit(
+    State(context): State<Context>,
+    Json(bodies): Json<Vec<StepBody>>,
+) -> Result<Json<Vec<String>>, CommandError> {
+    if bodies.len() > STEPS_MAX {
+        return Err(CommandError::InvalidRequest(format!(
+            "a pipeline may have at most {STEPS_MAX} steps"
+        )));
+    }
+    let mut requests = Vec::new();
+    for body in bodies {
+        let request = Submit {
+            request_id: body.request,
+            name: body.name,
+            spec: body.spec,
+            dataset: body.dataset,
+            fixed_name: false,
+            origin: body.origin,
+        };
+        check_completed(&context, &request)
+            .await
+            .map_err(|error| steps::in_step(&request.name, error))?;
+        requests.push(request);
+    }
+    steps::submit(&context, &requests).await.map(Json)
+}
+
+async fn set_rows(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+    Json(rows): Json<StepRows>,
+) -> Result<Json<()>, CommandError> {
+    let found = find(&context, move |cluster| {
+        Ok(cluster
+            .sweep(select::sweep(cluster, &name)?)
+            .map(|sweep| (sweep.id, Arc::clone(&sweep.spec))))
+    });
+    let (sweep, stored) = found.await?.ok_or(NO_SUCH_SWEEP)?;
+    let sent = Spec::from_canonical(&rows.spec)
+        .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
+    // What the owner may ask for was checked at the submission, and stays.
+    let spec = Spec {
+        program: None,
+        trials: stored.trials,
+        resources: stored.resources.clone(),
+        limits: stored.limits,
+        tracking: stored.tracking.clone(),
+        step: stored.step.clone(),
+        ..sent
+    };
+    let admitted = admit(
+        &context.app,
+        &context.pools,
+        spec,
+        Stage::Completed,
+        Some(rows.dataset),
+    )
+    .await?;
+    let spec = admitted.map_err(CommandError::Problems)?.spec.canonical();
+    context
+        .app
+        .propose(Command::SetStepRows {
+            sweep,
+            before: rows.before,
+            spec,
+            dataset: rows.dataset,
+        })
+        .await?;
+    Ok(Json(()))
+}
+
+/// The inner error says which input has no files.
+async fn inputs(
+    State(context): State<Context>,
+    Json(trial): Json<TrialId>,
+) -> Result<Json<Result<InputFolder, String>>, CommandError> {
+    let id = context.restore_mark.trial(trial).sweep;
+    let inputs = context
+        .app
+        .read(move |view| Some(view.cluster.sweep(id)?.inputs().clone()))
+        .await?
+        .ok_or(NO_SUCH_SWEEP)?;
+    let sets = inputs
+        .values()
+        .flat_map(|input| &input.trials)
+        .flat_map(|trial| &trial.outputs);
+    let packed: Vec<_> = sets
+        .filter_map(|set| Some(set.packed.as_ref()?.manifest))
+        .collect();
+    let mut manifests = BTreeMap::new();
+    for blob in packed {
+        manifests.insert(
+            blob.digest,
+            context
+                .blobs
+                .manifest(blob)
+                .await
+                .map_err(StoreFault::unavailable)?,
+        );
+    }
+    let folder = tokio::task::spawn_blocking(move || InputFolder::of(&inputs, &manifests));
+    Ok(Json(folder.await.map_err(|_| AppError::Stopping)?))
+}

@@ -1,0 +1,232 @@
+//! Submits the steps of a pipeline with one command: finds their predecessors, names the steps, and adds their hand-over jobs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bonfire_domain::command::{Command, NewStep};
+use bonfire_domain::effect::Refusal;
+use bonfire_domain::select::{self, Asker};
+use bonfire_domain::spec::{INPUTS, Problem, Spec, check};
+use bonfire_proto::wire::Submit;
+use serde_json::json;
+
+use crate::access::caller::user;
+use crate::api::commands::{
+    CommandError, NAME_ATTEMPTS_MAX, SUFFIX_CHARS, find, random_suffix, spec_for_log,
+};
+use crate::api::context::Context;
+use crate::app::AppError;
+
+/// A sweep of the fleet, or an earlier step of the same request.
+#[derive(Clone)]
+struct Predecessor {
+    name: String,
+    spec: Arc<Spec>,
+    /// The names of the steps of this request that come before it.
+    ancestors: BTreeSet<String>,
+}
+
+pub(crate) fn is_step(request: &Submit) -> bool {
+    Spec::from_canonical(&request.spec).is_ok_and(|spec| spec.step != Box::default())
+}
+
+/// Creates the sweeps of admitted specs, and returns their names. All names get the same suffix.
+pub(crate) async fn submit(
+    context: &Context,
+    requests: &[Submit],
+) -> Result<Vec<String>, CommandError> {
+    let mut chars = SUFFIX_CHARS;
+    loop {
+        let ids: Vec<u64> = requests.iter().map(|request| request.request_id).collect();
+        let created = context.app.read_local(move |view| {
+            ids.into_iter()
+                .map(|id| Some(view.cluster.sweep_requested(id)?.name.clone()))
+                .collect()
+        });
+        if let Some(names) = created.await? {
+            return Ok(names);
+        }
+        let command = command(context, requests, &random_suffix(chars)?).await?;
+        match context.app.propose(command).await {
+            Ok(_) => {}
+            Err(AppError::Refused(Refusal::NameTaken { .. })) if chars < NAME_ATTEMPTS_MAX => {
+                chars += 1
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+pub(crate) async fn command(
+    context: &Context,
+    requests: &[Submit],
+    suffix: &str,
+) -> Result<Command, CommandError> {
+    let mut earlier = BTreeMap::new();
+    let mut steps = Vec::new();
+    for request in requests {
+        let name = if request.fixed_name {
+            request.name.clone()
+        } else {
+            format!("{}-{suffix}", request.name)
+        };
+        let step = new_step(context, request, name, &mut earlier).await;
+        steps.push(step.map_err(|error| {
+            if requests.len() > 1 {
+                in_step(&request.name, error)
+            } else {
+                error
+            }
+        })?);
+    }
+    Ok(Command::SubmitSteps {
+        steps,
+        at: context.clock.wall(),
+    })
+}
+
+/// Says to which step the problems of a spec belong.
+pub(crate) fn in_step(name: &str, error: CommandError) -> CommandError {
+    match error {
+        CommandError::Problems(_) => CommandError::InvalidRequest(format!("step {name}: {error}")),
+        other => other,
+    }
+}
+
+/// Adds the step to `earlier`.
+async fn new_step(
+    context: &Context,
+    request: &Submit,
+    name: String,
+    earlier: &mut BTreeMap<String, Predecessor>,
+) -> Result<NewStep, CommandError> {
+    let mut spec = Spec::from_canonical(&request.spec)
+        .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
+    spec.step.hands_over = false;
+    // A refit of a step has the rows that the step has imported.
+    if !spec.step.rows.is_empty() && !spec.awaits_rows() && spec.step.inputs_of.is_none() {
+        *spec.step = Default::default();
+    }
+    if spec.awaits_rows() && spec.step.predecessors().is_empty() {
+        return Err(problem("data.dataset", "names no input"));
+    }
+    let mut names = BTreeMap::new();
+    let mut ancestors = BTreeSet::new();
+    let mut needs_job = spec.awaits_rows();
+    for (key, written) in spec.step.predecessors() {
+        let found = match earlier.get(written) {
+            Some(step) => step.clone(),
+            None => in_fleet(context, &key, written.to_owned()).await?,
+        };
+        if key.starts_with(INPUTS) {
+            if let Some(why) = found.spec.why_no_input_for(&spec) {
+                return Err(problem(&key, format!("{written} {why}")));
+            }
+            needs_job |= found.spec.task.is_some();
+        }
+        ancestors.extend(found.ancestors.into_iter().chain([found.name.clone()]));
+        names.insert(written.to_owned(), found.name);
+    }
+    let shares_files = |other: &&Predecessor| {
+        other
+            .spec
+            .program
+            .as_ref()
+            .zip(spec.program.as_ref())
+            .is_some_and(|(old, new)| old.shares_checkpoints_with(new))
+    };
+    if let Some(other) = earlier
+        .values()
+        .filter(shares_files)
+        .find(|other| !ancestors.contains(&other.name))
+    {
+        return Err(problem(
+            "checkpoint.files",
+            format!(
+                "the step {} may run at the same time, and saves to the same files",
+                other.spec.name
+            ),
+        ));
+    }
+    spec.step.rename(&names);
+    let step = NewStep {
+        request: request.request_id,
+        name: name.clone(),
+        spec: spec_for_log(
+            context,
+            &Submit {
+                spec: spec.canonical(),
+                ..request.clone()
+            },
+        )
+        .await?,
+        dataset: request.dataset,
+        origin: request.origin.clone(),
+        hand_over: needs_job
+            .then(|| hand_over_spec(context, &name, &spec))
+            .transpose()?,
+    };
+    earlier.insert(
+        request.name.clone(),
+        Predecessor {
+            name,
+            spec: Arc::new(spec),
+            ancestors,
+        },
+    );
+    Ok(step)
+}
+
+/// Every role that may submit may also read the outputs and checkpoints of all sweeps. An input never has a program's own files.
+async fn in_fleet(
+    context: &Context,
+    key: &str,
+    selector: String,
+) -> Result<Predecessor, CommandError> {
+    let asker = Asker {
+        user: user(),
+        only_reads: false,
+    };
+    let found = find(context, move |cluster| {
+        let id = select::sweep(cluster, &asker.sweep(cluster, &selector)?)?;
+        Ok(cluster.sweep(id).map(|sweep| Predecessor {
+            name: sweep.name.clone(),
+            spec: Arc::clone(&sweep.spec),
+            ancestors: BTreeSet::new(),
+        }))
+    });
+    match found.await {
+        Err(CommandError::Select(error)) => Err(problem(key, error.to_string())),
+        found => found?.ok_or_else(|| problem(key, "the sweep was deleted")),
+    }
+}
+
+fn hand_over_spec(context: &Context, name: &str, step: &Spec) -> Result<String, CommandError> {
+    let text = json!({
+        "kind": "sweep",
+        "version": 1,
+        "name": "inputs",
+        "command": ["bonfire", "sweep", "hand-over", "--", name],
+        "files": [],
+        "keep": ["model.*"],
+    });
+    let mut spec = check(text.to_string().as_bytes(), &[]).map_err(CommandError::Problems)?;
+    spec.step.hands_over = true;
+    spec.step.inputs_of = Some(name.to_owned());
+    if step.awaits_rows() {
+        spec.step.inputs.clone_from(&step.step.inputs);
+    }
+    spec.resources.labels.clone_from(&step.resources.labels);
+    spec.resources.priority = step.resources.priority;
+    spec.tracking
+        .experiment
+        .clone_from(&step.tracking.experiment);
+    if let Some(program) = &mut spec.program {
+        program.account = super::personal::account(context);
+    }
+    Ok(spec.canonical())
+}
+
+fn problem(key: &str, message: impl Into<String>) -> CommandError {
+    CommandError::Problems(vec![Problem::at_path(key, message)])
+}

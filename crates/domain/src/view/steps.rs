@@ -1,0 +1,128 @@
+//! The steps before and after a sweep, and why a step waits.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::SweepStatus;
+use crate::cluster::{Sweep, SweepState, TrialState, list_names};
+use crate::{Cluster, SweepId};
+
+/// The place of a sweep in a pipeline.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StepDocument {
+    pub predecessors: Vec<RelatedSweep>,
+    pub followers: Vec<RelatedSweep>,
+    /// Whether the sweep has not started yet, because of its predecessors.
+    pub waits: bool,
+    /// Why the wait will not end without a user, and what to do.
+    pub blocked: Option<String>,
+    /// Whether a predecessor has run again since this sweep has taken its results.
+    pub outdated: bool,
+    /// The checkpoints of built-in models among its inputs, by the name of the input.
+    pub models: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RelatedSweep {
+    pub sweep: String,
+    pub state: SweepStatus,
+    pub waiting: bool,
+}
+
+impl StepDocument {
+    /// Such as `waits: prepare-k2f must succeed first`.
+    pub fn reason(&self) -> Option<String> {
+        let open = self
+            .predecessors
+            .iter()
+            .filter(|one| one.state != SweepStatus::Completed);
+        let name = |one: &RelatedSweep| match one.state {
+            SweepStatus::Paused => format!("{} (paused)", one.sweep),
+            _ => one.sweep.clone(),
+        };
+        let names: Vec<String> = open.map(name).collect();
+        self.waits.then(|| match &self.blocked {
+            Some(why) => format!("waits: {why}"),
+            None => format!("waits: {} must succeed first", list_names(&names)),
+        })
+    }
+}
+
+/// The documents of those sweeps that have predecessors or followers.
+pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocument> {
+    let waiting = sweeps
+        .iter()
+        .filter(|sweep| sweep.awaits_steps())
+        .map(|sweep| sweep.id);
+    // A predecessor that itself waits is older than its followers, and so comes first here.
+    let mut blocked: BTreeMap<SweepId, String> = BTreeMap::new();
+    for sweep in cluster
+        .with_ancestors(waiting)
+        .into_iter()
+        .filter_map(|id| cluster.sweep(id))
+    {
+        let inherited = sweep
+            .awaited()
+            .find_map(|id| why_no_success(cluster.sweep(id)).or_else(|| blocked.get(&id).cloned()));
+        blocked.extend(
+            inherited
+                .or(sweep.obstacle().map(str::to_owned))
+                .map(|why| (sweep.id, why)),
+        );
+    }
+    let related = |id| {
+        cluster.sweep(id).map(|sweep| RelatedSweep {
+            sweep: sweep.name.clone(),
+            state: (&sweep.state).into(),
+            waiting: sweep.is_waiting(),
+        })
+    };
+    let document = |sweep: &Sweep| StepDocument {
+        predecessors: sweep.predecessors().filter_map(related).collect(),
+        followers: sweep.followers().filter_map(related).collect(),
+        waits: sweep.awaits_steps(),
+        blocked: blocked
+            .get(&sweep.id)
+            .filter(|_| sweep.is_waiting())
+            .cloned(),
+        outdated: sweep
+            .predecessors()
+            .filter_map(|id| cluster.sweep(id))
+            .any(|other| sweep.is_outdated_by(other)),
+        models: sweep
+            .inputs()
+            .iter()
+            .filter(|(_, input)| input.is_exported)
+            .map(|(name, input)| (name.clone(), input.origin.clone()))
+            .collect(),
+    };
+    let steps = sweeps.iter().filter(|sweep| {
+        sweep
+            .predecessors()
+            .chain(sweep.followers())
+            .next()
+            .is_some()
+    });
+    steps.map(|sweep| (sweep.id, document(sweep))).collect()
+}
+
+fn why_no_success(predecessor: Option<&Sweep>) -> Option<String> {
+    let Some(sweep) = predecessor else {
+        return Some("a predecessor was deleted".to_owned());
+    };
+    let name = &sweep.name;
+    let end = match sweep.state {
+        SweepState::Failed => "has failed",
+        SweepState::Cancelled => "was cancelled",
+        _ => return None,
+    };
+    let remedy = match sweep.next {
+        _ if sweep.count(TrialState::Failed) > 0 => {
+            format!("mend it with bonfire sweep retry {name}")
+        }
+        1 => format!("continue it with bonfire trial resume {name}/0"),
+        _ => "submit it and its followers again".to_owned(),
+    };
+    Some(format!("{name} {end}; {remedy}"))
+}

@@ -1,0 +1,216 @@
+//! Builds the folder with the `inputs` of a step from the outputs and checkpoints that its predecessors have stored.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use bonfire_domain::Digest;
+use bonfire_domain::checkpoint::{CheckpointManifest, MANIFEST_BYTES_MAX, ORIGIN_FILE};
+use bonfire_domain::dataset::{BlobRef, DatasetFile};
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::inputs::{Content, InputFolder};
+use bonfire_domain::order::{Activity, StartOrder};
+use bonfire_domain::spec::Spec;
+use bonfire_runtime::protocol::frames::LocalProgram;
+
+use super::folder::{FILE_BYTES, FolderPlan, PACKS_AT_A_TIME, Turn};
+use super::{DataFiles, seal};
+use crate::agent::blobs::archive::restore::unpack;
+use crate::agent::blobs::fetcher::FetchError;
+use crate::agent::load::{Loader, Stage};
+
+/// Bytes of a blob, and where they belong.
+#[derive(Clone)]
+struct Piece {
+    range: Range<u64>,
+    file: String,
+    offset: u64,
+}
+
+impl Loader {
+    /// Tells `local` where the inputs are. `None` if the program has none.
+    pub(in crate::agent::load) async fn load_inputs(
+        &self,
+        order: &StartOrder,
+        spec: &Spec,
+        local: &mut LocalProgram,
+    ) -> Result<Option<DataFiles>, AttemptEnd> {
+        if spec.step.inputs.is_empty() {
+            return Ok(None);
+        }
+        let trial = &order.id.trial;
+        let listed = self
+            .fetcher
+            .call(|coordinator| async move { coordinator.blobs.post("/v1/inputs", trial).await });
+        let listed: Result<InputFolder, String> = listed.await.map_err(not_fetched)?;
+        let folder = &Arc::new(listed.map_err(|missing| failed(Failure::Unusable, missing))?);
+        let blobs: Vec<_> = pieces(folder)
+            .into_keys()
+            .map(|blob| DatasetFile { blob, rows: 0 })
+            .collect();
+        let plan = FolderPlan {
+            setting: "inputs",
+            remedy: "name only the needed files, as in SWEEP/PATH",
+            key: Digest::of(&postcard::to_stdvec(&**folder).unwrap_or_default()),
+            bytes: folder.bytes(FILE_BYTES),
+            blobs: &blobs,
+        };
+        let turn = &Arc::new(
+            self.fetcher
+                .cache
+                .transfer_lock(plan.key)
+                .lock_owned()
+                .await,
+        );
+        let used = self
+            .use_folder(order, plan, turn, |entry, keeps_blobs| async move {
+                self.write_inputs(folder, &seal::files_in(&entry), keeps_blobs, turn)
+                    .await
+            })
+            .await?;
+        local.inputs_folder = Some(used.path());
+        Ok(Some(DataFiles::Folder { _use: used }))
+    }
+
+    async fn write_inputs(
+        &self,
+        folder: &Arc<InputFolder>,
+        into: &Path,
+        keeps_blobs: bool,
+        turn: &Turn,
+    ) -> Result<(), AttemptEnd> {
+        let stage = Arc::new(
+            self.progress
+                .begin(Activity::DownloadingData, folder.bytes(0)),
+        );
+        let listed = Arc::clone(folder);
+        self.in_turn(turn, into, move |_, into| create_files(&listed, into))
+            .await?;
+        let all: Vec<_> = pieces(folder).into_iter().collect();
+        for batch in all.chunks(PACKS_AT_A_TIME) {
+            let batch = batch.to_vec();
+            let digests: Vec<Digest> = batch.iter().map(|(blob, _)| blob.digest).collect();
+            let pin = self.fetcher.cache.pin(digests.clone());
+            self.fetch_counted(batch.iter().map(|(blob, _)| *blob).collect(), &stage, true)
+                .await
+                .map_err(not_fetched)?;
+            self.in_turn(turn, into, move |cache, into| {
+                for (blob, pieces) in &batch {
+                    copy_pieces(&cache.path(blob.digest), pieces, into)?;
+                }
+                drop(pin);
+                if !keeps_blobs {
+                    cache.delete(&digests);
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        // Checkpoints come last, and so replace outputs with the same paths, which may be of a later epoch.
+        for (path, content) in &folder.0 {
+            if let Content::Checkpoint(checkpoint) = content
+                && let Some(manifest) = checkpoint.manifest
+            {
+                self.write_checkpoint(manifest, &into.join(path), &stage, turn)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_checkpoint(
+        &self,
+        manifest: BlobRef,
+        into: &Path,
+        stage: &Arc<Stage>,
+        turn: &Turn,
+    ) -> Result<(), AttemptEnd> {
+        let json = self
+            .fetcher
+            .read(manifest.digest, MANIFEST_BYTES_MAX)
+            .await
+            .map_err(not_fetched)?;
+        let manifest = CheckpointManifest::parse(&json).map_err(|problem| {
+            failed(
+                Failure::Unusable,
+                format!("inputs: a checkpoint is damaged: {problem}"),
+            )
+        })?;
+        let parts: Vec<_> = manifest.parts.iter().map(|part| (part, into)).collect();
+        unpack(&self.fetcher, &parts, into, &|| Arc::new(stage.counter()))
+            .await
+            .map_err(not_fetched)?;
+        // Only the checkpoints of `checkpoint.files` have this file.
+        self.in_turn(turn, into, |_, into| {
+            fs::remove_file(into.join(ORIGIN_FILE)).or(Ok(()))
+        })
+        .await
+    }
+}
+
+fn pieces(folder: &InputFolder) -> BTreeMap<BlobRef, Vec<Piece>> {
+    let mut pieces: BTreeMap<BlobRef, Vec<Piece>> = BTreeMap::new();
+    for (file, content) in &folder.0 {
+        let Content::Spans(spans) = content else {
+            continue;
+        };
+        let mut offset = 0;
+        for (blob, range) in spans.iter().filter(|(_, range)| !range.is_empty()) {
+            pieces.entry(*blob).or_default().push(Piece {
+                range: range.clone(),
+                file: file.clone(),
+                offset,
+            });
+            offset += range.end - range.start;
+        }
+    }
+    pieces
+}
+
+fn create_files(folder: &InputFolder, into: &Path) -> io::Result<()> {
+    for (name, content) in &folder.0 {
+        // A client may have sent a spec that nobody has checked.
+        if name.split('/').any(|part| matches!(part, "" | "..")) {
+            return Err(io::Error::other(format!("{name} is outside the folder")));
+        }
+        let path = into.join(name);
+        fs::create_dir_all(path.with_file_name(""))?;
+        match content {
+            Content::Spans(_) => fs::write(path, "")?,
+            Content::Text(text) => fs::write(path, text)?,
+            Content::Checkpoint(_) => {}
+        }
+    }
+    Ok(())
+}
+
+fn copy_pieces(blob: &Path, pieces: &[Piece], into: &Path) -> io::Result<()> {
+    let mut source = File::open(blob)?;
+    for Piece {
+        range,
+        file,
+        offset,
+    } in pieces
+    {
+        let mut target = File::options().write(true).open(into.join(file))?;
+        source.seek(SeekFrom::Start(range.start))?;
+        target.seek(SeekFrom::Start(*offset))?;
+        let bytes = range.end - range.start;
+        if io::copy(&mut (&source).take(bytes), &mut target)? != bytes {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(())
+}
+
+fn not_fetched(error: FetchError) -> AttemptEnd {
+    let failure = if matches!(error, FetchError::Gone { .. }) {
+        Failure::Unusable
+    } else {
+        Failure::Io
+    };
+    failed(failure, format!("inputs: {error}"))
+}
