@@ -7,6 +7,7 @@ mod deployment;
 mod feature;
 mod fleet;
 mod gc;
+mod groups;
 mod help;
 mod import;
 mod init;
@@ -148,7 +149,7 @@ pub enum Command {
         after_help = "Examples:\n  bonfire init -- python3 train.py --epochs 5\n  bonfire init sweep.yaml\n  bonfire init iris.csv\n  bonfire init iris.csv --label species\n  bonfire init --example digits"
     )]
     Init(Init),
-    /// Run a sweep and show its progress; trains on this machine, unless a coordinator is given or running
+    /// Run a spec, a pipeline or a single command, on a fleet or else on this machine
     #[command(
         after_help = "Examples:\n  bonfire run digits.yaml\n  bonfire run digits.yaml --set optimizer.lr=1e-3 --workers 2\n  bonfire run digits.yaml --resume -o json\n  bonfire run - -o jsonl < digits.yaml\n  bonfire run --gpu 2 -- python3 train.py --lr 0.1"
     )]
@@ -180,7 +181,7 @@ pub enum Command {
     /// Print the JSON schema of a kind of spec, for editors
     #[command(after_help = "Example:\n  bonfire schema sweep > sweep.schema.json")]
     Schema(Schema),
-    /// Submit, watch and control sweeps
+    /// Submit, list, watch, pause, resume, edit and cancel sweeps and jobs
     #[command(after_help = "Example:\n  bonfire sweep list", subcommand)]
     Sweep(SweepCommand),
     /// Show who runs on which GPU, who waits and why, and the GPU hours of each user
@@ -196,10 +197,10 @@ pub enum Command {
         after_help = "Examples:\n  bonfire sim space.yaml --table results.parquet --workers 64\n  bonfire sim space.yaml --table results.parquet --workers 512 --mtbf 2h --seed 3 -o json"
     )]
     Sim(Sim),
-    /// Show, stop, resume and fork trials; run trials in your own program (`ask` and `tell`)
+    /// Show the logs, metrics and outputs of trials; stop, resume, compare or enter trials
     #[command(after_help = "Example:\n  bonfire trial list last", subcommand)]
     Trial(TrialCommand),
-    /// Show, verify, export and delete checkpoints
+    /// Export the weights of a trial; list, verify and delete checkpoints
     #[command(
         after_help = "Example:\n  bonfire checkpoint export last/7 model.safetensors --best",
         subcommand
@@ -208,7 +209,9 @@ pub enum Command {
     /// Import experiments from MLflow
     #[command(after_help = "Example:\n  bonfire import mlflow mlruns", subcommand)]
     Import(ImportCommand),
-    /// Permanently remove runs, logged models and experiments that were deleted, and the prepared rows, logs and metrics of deleted sweeps
+    /// Free the space of what was deleted
+    ///
+    /// Permanently removes runs, logged models and experiments that were deleted, and the prepared rows, logs and metrics of deleted sweeps
     #[command(after_help = "Examples:\n  bonfire gc --dry-run\n  bonfire gc --older-than 30d")]
     Gc(Gc),
     /// Predict the rows of a file
@@ -224,7 +227,7 @@ pub enum Command {
         after_help = "Examples:\n  bonfire explain best\n  bonfire explain churn@production test.csv -o json"
     )]
     Explain(Explain),
-    /// Serve a model over HTTP
+    /// Serve a model over HTTP on this machine
     #[command(
         after_help = "Examples:\n  bonfire serve digits@production\n  bonfire serve best --listen 0.0.0.0:8000"
     )]
@@ -237,10 +240,10 @@ pub enum Command {
     /// Show and control a canary release that `deploy` started
     #[command(after_help = "Example:\n  bonfire rollout status digits", subcommand)]
     Rollout(RolloutCommand),
-    /// Create or update what a YAML file describes: a dataset, a feature view, a sweep or a deployment
+    /// Create or update a dataset, a feature view, a sweep or a deployment from a YAML file
     #[command(after_help = "Example:\n  bonfire apply deployment.yaml")]
     Apply(Apply),
-    /// Show, retrain and delete deployments, which are models that the fleet serves; `apply` creates them
+    /// Show, retrain and delete the models that the fleet serves; `apply` creates them
     #[command(after_help = "Example:\n  bonfire deployment show digits", subcommand)]
     Deployment(DeploymentCommand),
     /// Write a container image with a model and its server
@@ -257,13 +260,13 @@ pub enum Command {
     /// Add, update, show, compare and export datasets
     #[command(after_help = "Example:\n  bonfire dataset add orders.csv", subcommand)]
     Dataset(DatasetCommand),
-    /// Show feature views, which are features in SQL that are joined to training rows by entity and time
+    /// Show feature views: features in SQL that are joined to rows by entity and time
     #[command(after_help = "Example:\n  bonfire feature list", subcommand)]
     Feature(FeatureCommand),
     /// Show workers and coordinators, drain workers, and remove coordinators
     #[command(after_help = "Example:\n  bonfire fleet status", subcommand)]
     Fleet(FleetCommand),
-    /// Create and revoke access tokens; run this on the coordinator's machine
+    /// Create, edit and revoke access tokens; run this on the coordinator's machine
     #[command(
         after_help = "Example:\n  bonfire token create ann --role user",
         subcommand

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use clap::{Arg, Command, CommandFactory, FromArgMatches};
 
 use super::Cli;
+use super::groups::{MAIN, TRIAL, with_groups};
 
 const GENERAL_OPTIONS: &str =
     "For general options, such as --data, --coordinator and -o json, see bonfire --help";
@@ -37,7 +38,8 @@ pub fn asks_for_json_lines(arguments: impl Iterator<Item = OsString>) -> bool {
 
 /// Each command has hidden copies of the general options, which clap uses instead of the visible ones.
 fn command() -> Command {
-    let command = Cli::command();
+    let command = with_groups(Cli::command(), MAIN)
+        .mut_subcommand("trial", |trial| with_groups(trial, TRIAL));
     let general = command.get_arguments().filter(|arg| arg.is_global_set());
     let hidden: Vec<Arg> = general.map(|arg| arg.clone().hide(true)).collect();
     command.mut_subcommands(|inner| with_pointer(inner).args(&hidden))

@@ -107,7 +107,7 @@ pub struct Worker {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Number of slots. A trial takes one slot, or resources.slots; each slot gets an equal share of the cores [default: auto, one per
-    /// core]
+    /// hardware thread]
     #[arg(long, value_name = "N|auto", value_parser = parse_slots)]
     pub slots: Option<Slots>,
     /// Labels that a spec can require, separated by commas: zone=a,disk=ssd

@@ -22,7 +22,7 @@ from support.waiting import wait_until
 
 BLOCK = re.compile(r"(?:`(?P<file>[\w.]+)`:\n\n)?^```(?P<language>\w*)\n(?P<text>.*?)^```$", re.M | re.S)
 PROMPT = re.compile(r"(\w*)\$ (.*)")
-SERVER = re.compile(r"bonfire (coordinator --|worker |serve |up\b)")
+SERVER = re.compile(r"bonfire (coordinator --|coordinator$|worker |serve |up\b)")
 NETWORK = "ip link set lo up && mount --bind hosts /etc/hosts && echo ready && exec cat"
 # The parts of an output that differ from run to run. Later commands get the real tokens and names.
 VARYING = re.compile(

@@ -58,29 +58,40 @@ def submitted(process):
     return wait_until(name, process=process, details=process.log.read_text)[1]
 
 
-def test_the_readme_tunes_a_script_here_and_on_a_fleet_that_loses_a_worker(with_pytorch, tmp_path):
+def test_the_readme_trains_on_two_workers_and_has_the_same_weights_after_a_kill(reader):
+    changes = {"configs/data/digits.csv": f"{ROOT}/configs/data/digits.csv", "/tmp/": "", "epochs: 100": "epochs: 12"}
+    reader.open("README.md", changes)
+    reader.follow(until="sweep watch")
+    wait_until(lambda: saved_epochs(reader, "last"))
+    stop(reader.servers["third"], signal.SIGKILL)
+    reader.start(reader.servers["third"].command.line, "third")
+    reader.follow(until="search.py")
+    starts = [document(reader, f"trial show last/{number}")["attempt_history"] for number in range(3)]
+    assert any(len(history) > 1 for history in starts)
+
+
+def test_a_script_is_tuned_here_and_on_a_fleet_that_loses_a_worker(with_pytorch, tmp_path):
     reader, hold = with_pytorch, tmp_path / "hold"
     last_line = 'val_loss {loss:.6f}")\n'
-    changes = {last_line: last_line + holding(hold), "=6\ntrain-w3z": "=1\ntrain-w3z", "trials=6": "trials=2"}
-    reader.open(
-        "README.md", changes | {"--coordinator first:7400\nworker": "--coordinator first:7400 --slots 1\nworker"}
-    )
-    reader.follow(until="bonfire coordinator")
+    changes = {last_line: last_line + holding(hold), "=6\ntrain-w3z": "=1\ntrain-w3z"}
+    reader.open("docs/guides/script.md", changes)
+    reader.follow()
     [undisturbed] = document(reader, "trial list last")
 
     shutil.copy(reader.path("train.py"), reader.path(machine="first"))
     shutil.copy(reader.path("tune.yaml"), reader.path(machine="first"))
     reader.home = "first"
-    reader.follow(until="bonfire run")
+    reader.open("docs/guides/team.md", {" --name": " --slots 1 --name"})
+    reader.follow(until="token create")
     wait_until(lambda: len(document(reader, "fleet list")) == 2)
     hold.touch()
-    run = reader.begin()
+    run = reader.start("bonfire run tune.yaml --set search.limit.trials=2")
     sweep = submitted(run)
     wait_until(lambda: len(saved_epochs(reader, sweep)) == 2, process=run, details=run.log.read_text)
     stop(reader.servers["third"], signal.SIGKILL)
     hold.unlink()
-    reader.finish(run)
-    reader.follow(until="search.py")
+    assert run.wait(300) == 0, run.log.read_text()
+    reader.run("bonfire checkpoint export best best.pt --best")
 
     trials = [document(reader, f"trial show {sweep}/{number}") for number in range(2)]
     [(lost, continued)] = [trial["attempt_history"] for trial in trials if trial["attempts"] > 1]

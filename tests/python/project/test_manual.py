@@ -6,7 +6,7 @@ import re
 import subprocess
 from fnmatch import fnmatchcase
 
-from help_text import ENTRY, SECTION
+from help_text import ENTRY, SECTION, commands_of
 from support.paths import BONFIRE, ROOT
 
 HEAD = """# Commands
@@ -23,7 +23,7 @@ def describe(path, explained):
     libraries = {name: value for name, value in os.environ.items() if name == "LD_LIBRARY_PATH"}
     text = subprocess.check_output(["bonfire", *path, "-h"], executable=BONFIRE, env=libraries, text=True)
     sections = {title: ENTRY.findall(lines) for title, lines in SECTION.findall(text)}
-    commands = [name for name, _ in sections.pop("Commands", []) if name != "help"]
+    commands = commands_of(sections)
     page = ""
     if len(path) < 2:
         page, explained = f"\n## {path[0] if path else 'bonfire'}\n\n", {}

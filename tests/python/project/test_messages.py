@@ -5,7 +5,7 @@ import re
 import subprocess
 from functools import cache
 
-from help_text import ENTRY, SECTION
+from help_text import ENTRY, SECTION, commands_of
 from support.paths import BONFIRE, ROOT
 
 # Comments and characters are matched only so that their quotes begin no text.
@@ -79,7 +79,7 @@ def commands(path=""):
     """The flags of a command and of those below it, by their names, such as `dataset add`."""
     text = subprocess.check_output([BONFIRE, *path.split(), "-h"], text=True)
     sections = {title: ENTRY.findall(lines) for title, lines in SECTION.findall(text)}
-    names = [name for name, _ in sections.pop("Commands", []) if name != "help"]
+    names = commands_of(sections)
     options = [name for entries in sections.values() for name, _ in entries if name.startswith("-")]
     found = {path: set(FLAG.findall(" ".join(options)))}
     for name in names:

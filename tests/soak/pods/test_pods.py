@@ -85,9 +85,14 @@ def test_compose_trains_and_logs_no_token(node):
         node.type(f"{compose} down --volumes")
 
 
-def test_the_guide_tunes_the_script_of_the_readme(cluster):
-    (cluster.checkout / "train.py").write_text(blocks("README.md", "python")[0])
-    (cluster.checkout / "tune.yaml").write_text(replaced(blocks("README.md", "yaml")[0], ("trials: 6", "trials: 2")))
+def test_the_guide_tunes_a_script(cluster):
+    (cluster.checkout / "train.py").write_text(blocks("docs/guides/script.md", "python")[0])
+    (cluster.checkout / "tune.yaml").write_text(
+        "{ kind: sweep, version: 1, name: train, command: [python3, train.py, '--lr={lr}'], files: [train.py],"
+        r" metrics: { epoch: 'epoch (\d+)', loss: 'val_loss (\S+)' }, checkpoint: { files: last.pt },"
+        " search: { objective: { metric: loss, goal: minimize }, limit: { trials: 2 },"
+        " parameters: { lr: { min: 0.001, max: 0.1 } } } }"
+    )
     assert "completed (all 2 trials ended)" in cluster.type(blocks(GUIDE)[3])
     assert (cluster.checkout / "best.pt").stat().st_size > 0
     log = Fleet(cluster).log()

@@ -15,8 +15,49 @@ struct TrialColumn {
     is_number: bool,
 }
 
-/// A table of trials, best first. Parameters that do not fit continue in further tables; those that all trials share are named once.
+/// A table of trials, best first. Parameters that do not fit are shortened, or else continue in further tables. Those that all trials
+/// share are named once.
 pub fn leaderboard(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> String {
+    let (whole, is_split) = tables(rows, metrics);
+    let short: Vec<TrialRow> = rows.iter().map(|row| shortened(row)).collect();
+    match tables(&short.iter().collect::<Vec<_>>(), metrics) {
+        (one, false) if is_split => one,
+        _ => whole,
+    }
+}
+
+/// The row with three digits of each real parameter, and with `hidden[0]` and `hidden[1]` as one parameter `hidden[]`.
+fn shortened(row: &TrialRow) -> TrialRow {
+    let mut parameters = BTreeMap::new();
+    let mut lists: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (name, value) in &row.parameters {
+        let rounded = value
+            .as_f64()
+            .filter(|_| value.is_f64())
+            .and_then(|real| format!("{real:.2e}").parse::<f64>().ok());
+        let value = rounded.map_or_else(|| value.clone(), Value::from);
+        // After a gap in the indices, the list would not show which item is which.
+        match name
+            .rsplit_once('[')
+            .filter(|(list, index)| *index == format!("{}]", lists.get(list).map_or(0, Vec::len)))
+        {
+            Some((list, _)) => lists.entry(list).or_default().push(text::value(&value)),
+            None => _ = parameters.insert(name.clone(), value),
+        }
+    }
+    parameters.extend(
+        lists
+            .into_iter()
+            .map(|(list, items)| (format!("{list}[]"), items.join(",").into())),
+    );
+    TrialRow {
+        parameters,
+        ..row.clone()
+    }
+}
+
+/// The text, and whether it has more than one table.
+fn tables(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> (String, bool) {
     let column = |title: &str, is_number, cell: &dyn Fn(usize, &TrialRow) -> String| {
         let cells = rows.iter().enumerate().map(|(i, row)| cell(i, row));
         let cells = std::iter::once(title.to_owned()).chain(cells);
@@ -75,7 +116,7 @@ pub fn leaderboard(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> String {
             text::visible(&shared.join(" "))
         ));
     }
-    parts.join("\n")
+    (parts.join("\n"), tables.len() > 1)
 }
 
 /// The title of the column that says how far trials have come.
@@ -172,6 +213,30 @@ mod tests {
             "all of these have kind=mlp",
         ];
         assert_eq!(found.lines().collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn the_main_example_is_one_table() {
+        let row = |number: u32, activation, width: u32, real: f64| -> TrialRow {
+            let row = json!({
+                "trial": format!("digits-k2f/{number}"), "number": number, "state": "completed", "attempts": 1, "value": 0.98, "epochs": 27,
+                "parameters": { "model.activation": activation, "model.dropout": real * 10.0, "optimizer.lr": real,
+                    "model.hidden[0]": 2 * width, "model.hidden[1]": width },
+            });
+            serde_json::from_value(row).unwrap()
+        };
+        let found = leaderboard(
+            &[
+                &row(18, "relu", 128, 0.000_612_345),
+                &row(3, "gelu", 32, 0.012_345_6),
+            ],
+            &["valid.accuracy"],
+        );
+        assert_eq!(found.lines().count(), 3, "{found}");
+        assert!(
+            found.contains("256,128") && found.contains("0.0123\n"),
+            "{found}"
+        );
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub(super) fn convert(path: &Path) -> Result<Page, Error> {
         serde_saphyr::from_slice(&text).map_err(|error| invalid(&error.to_string()))?;
     let Some((keys, parameters)) = sweep.as_object().zip(sweep["parameters"].as_object()) else {
         return Err(
-            invalid("this is no sweep of W&B, which has the key parameters")
+            invalid("the file lacks the key parameters, so it is not a sweep of W&B")
                 .hint("for a script, use bonfire init -- python3 train.py"),
         );
     };

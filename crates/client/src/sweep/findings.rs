@@ -55,7 +55,10 @@ pub async fn of_dataset(
     notes.extend(cut::of_dataset(client, &completed, &part, dataset.rows, folder.path()).await?);
     let sample = RowSample::read(&part, &names, &|digest| files::path(folder.path(), digest))?;
     match sample {
-        Some(sample) => notes.extend(of_sample(spec, &dataset.columns, dataset.rows, &sample)),
+        // The result of the sweep has the baseline of its validation rows, from which an estimate would differ.
+        Some(sample) => {
+            notes.extend(notes_and_baseline(spec, &dataset.columns, dataset.rows, &sample).0)
+        }
         None => notes.extend(label_note(spec, &dataset.columns, &[])),
     }
     Ok(notes)
@@ -122,9 +125,20 @@ pub fn label_note(spec: &Spec, columns: &[Column], sampled: &[String]) -> Option
 ///
 /// - `columns`: with their statistics over `rows` rows.
 pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample) -> Vec<String> {
+    let (mut notes, baseline) = notes_and_baseline(spec, columns, rows, sample);
+    notes.extend(baseline);
+    notes
+}
+
+fn notes_and_baseline(
+    spec: &Spec,
+    columns: &[Column],
+    rows: u64,
+    sample: &RowSample,
+) -> (Vec<String>, Option<String>) {
     let completed = admit::completed(spec, columns, rows);
     let (Some((data, label)), Some(written)) = (labelled(&completed), &spec.data) else {
-        return Vec::new();
+        return (Vec::new(), None);
     };
     let features = feature_columns(data, columns);
     let names: Vec<&str> = features.iter().map(|c| c.name.as_str()).collect();
@@ -158,12 +172,12 @@ pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample)
             std::iter::once((labels.target, Vec::new())),
         )
     });
-    notes.extend(baseline.map(|Baseline { what, value, about }| {
+    let baseline = baseline.map(|Baseline { what, value, about }| {
         // Three digits, since the validation rows will differ from these.
         let value = text::number(format!("{value:.2e}").parse().unwrap_or(value));
         format!("{what} gives a {metric} of about {value}{about}; a useful model must be better")
-    }));
-    notes
+    });
+    (notes, baseline)
 }
 
 /// Notes about sweeps in `search.from` whose average precision may be that of another class. The fleet refuses those that name another one.
