@@ -146,17 +146,30 @@ def test_resume_runs_only_changed_steps_and_their_followers(fleet, tmp_path):
     assert ran(code=1) == "b"
     (tmp_path / "mended").touch()
     assert ran() == "bc"
+    assert [ran(code=1, b={"command": ["false"]}), ran()] == ["", ""]
     assert fleet.json("queue")["waiting"] == []
 
 
 def test_a_step_in_place_hands_over_what_keep_names_from_outside_its_folder(fleet):
     home = fleet.home("ann")
-    first = step("write", "echo 1 > kept.txt; echo 2 > other.log", workdir="here")
+    first = step("write", "test -e kept.txt || wc raw > kept.txt; echo 2 > other.log", workdir="here")
     second = step("read", "echo {inputs.a}/* > seen", workdir="here", inputs={"a": "write"})
     assert "add keep" in fleet.by("ann", "run", write(home, first, second), code=2)
-    run(fleet, write(home, first | {"keep": ["*.txt"]}, second))
-    [path] = (home / "seen").read_text().split()
-    assert path.endswith("/kept.txt") and not path.startswith(str(home))
+    file = write(home, first | {"keep": ["*.txt"]}, second)
+    names = []
+    for size in [2 << 20, 3 << 20]:
+        (home / "raw").write_bytes(bytes(size))
+        names.append(run(fleet, file, "--resume")[0])
+        [path] = (home / "seen").read_text().split()
+        assert path.endswith("/kept.txt") and not path.startswith(str(home))
+    assert names[0] != names[1] == run(fleet, file, "--resume")[0]
+
+
+def test_tasks_that_were_taken_out_of_an_array_are_not_handed_over(fleet, tmp_path):
+    merge = step("merge", f"cat {{inputs.a}}/*/part | sort > {tmp_path}/merged", inputs={"a": "shards"})
+    for values in [[1, 2, 3], [1, 3, 4]]:
+        run(fleet, write(tmp_path, step("shards", "echo {x} > part", search=search(values)), merge), "--resume")
+        assert (tmp_path / "merged").read_text().split() == list(map(str, values))
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ pub(super) struct Plan {
     pub unchanged: BTreeSet<String>,
     /// The other kept sweeps, each after the index of its step.
     continued: Vec<(usize, Match)>,
-    /// Sweeps of the last run that have not started, and that new steps replace.
+    /// Sweeps of the last run that have not started, and that other sweeps replace.
     replaced: Vec<String>,
 }
 
@@ -33,6 +33,7 @@ impl Plan {
     pub async fn of(front: &mut Foreground, files: &mut [SpecFile]) -> Result<Plan, Error> {
         let rows = own::sweeps(&front.link.fleet).await?;
         let mut plan = Plan::default();
+        let mut new = BTreeSet::<String>::new();
         for (index, file) in files.iter_mut().enumerate() {
             file.spec.step.rename(&plan.names);
             let name = &file.spec.name;
@@ -42,26 +43,42 @@ impl Plan {
                     .is_some_and(|(start, _)| start == name)
             };
             let earlier: Vec<SweepRow> = rows.iter().filter(is_namesake).cloned().collect();
+            plan.replaced
+                .extend(waiting_copy(&front.link.fleet, file, &earlier).await?);
             let why = match resume::find_among(front, file, &earlier).await? {
                 Some(mut matched) => {
                     matched.row =
                         documents::find_sweep(&front.link.fleet, &matched.row.sweep).await?;
-                    let Some(why) = plan.why_anew(file, &matched)? else {
+                    let Some(why) = plan.why_anew(&front.link.fleet, file, &matched).await? else {
                         plan.keep(index, matched);
                         continue;
                     };
                     why
                 }
-                None => "no earlier sweep has its spec, its data and its predecessors",
+                None if earlier.is_empty() => "it has not run before",
+                None if file
+                    .spec
+                    .step
+                    .predecessors()
+                    .iter()
+                    .any(|(_, other)| new.contains(*other)) =>
+                {
+                    "a predecessor runs anew"
+                }
+                None => "its spec, its data or its predecessors have changed",
             };
             note(&format!("{name} runs anew: {why}"));
-            plan.replaced
-                .extend(waiting_copy(&front.link.fleet, file, &earlier).await?);
+            new.insert(name.clone());
         }
         Ok(plan)
     }
 
-    fn why_anew(&self, file: &SpecFile, matched: &Match) -> Result<Option<&'static str>, Error> {
+    async fn why_anew(
+        &self,
+        fleet: &Fleet,
+        file: &SpecFile,
+        matched: &Match,
+    ) -> Result<Option<&'static str>, Error> {
         let row = &matched.row;
         let step = row.step.clone().unwrap_or_default();
         let is_reopened = |name: &String| {
@@ -78,7 +95,9 @@ impl Plan {
             .map(|(_, name)| name)
             .collect();
         let has_inputs = !step.waits || step.predecessors.len() > named.len();
-        let is_under_way = row.state.is_open() && row.trials > 0;
+        // Other files in another folder are another project, and no edit of this project.
+        let is_under_way =
+            row.state.is_open() && row.trials > 0 && matched.spec.step.file == file.spec.step.file;
         Ok(
             if step.outdated
                 || (has_inputs && step.predecessors.iter().any(|one| is_reopened(&one.sweep)))
@@ -88,7 +107,7 @@ impl Plan {
                 Some("its spec has changed")
             } else if !is_under_way
                 && (resume::has_other_files(file, &matched.spec)?
-                    || has_other_named_files(&matched.spec))
+                    || has_other_named_files(fleet, row, &matched.spec).await?)
             {
                 Some("its files have changed")
             } else if row.state == SweepStatus::Cancelled
@@ -111,9 +130,15 @@ impl Plan {
 
     fn keep(&mut self, index: usize, matched: Match) {
         let sweep = matched.row.sweep.clone();
+        self.replaced.retain(|other| *other != sweep);
         self.names.insert(matched.spec.name.clone(), sweep.clone());
         if matched.row.state == SweepStatus::Completed && !matched.adds_work() {
-            note(&format!("{sweep} is unchanged"));
+            let caveat = if matched.spec.runs_in_place() {
+                ", judged only by the files that its command names"
+            } else {
+                ""
+            };
+            note(&format!("{sweep} is unchanged{caveat}"));
             self.unchanged.insert(sweep);
         } else {
             self.continued.push((index, matched));

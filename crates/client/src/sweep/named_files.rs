@@ -1,6 +1,6 @@
 //! Finds the small files that a command names, such as its script and its settings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bonfire_domain::Digest;
@@ -12,6 +12,14 @@ const FILES_MAX: usize = 32;
 
 /// Their digests, by their paths as the command has them.
 pub fn find(folder: &Path, command: &[String]) -> BTreeMap<String, Digest> {
+    let small = names(folder, command)
+        .into_iter()
+        .filter_map(|name| Some((name.clone(), small_digest(&folder.join(name))?)));
+    small.take(FILES_MAX).collect()
+}
+
+/// The user's files and folders of any size, in the order of the command.
+pub(super) fn names(folder: &Path, command: &[String]) -> Vec<String> {
     let parts: Vec<&str> = command
         .iter()
         .flat_map(|argument| words(argument))
@@ -27,16 +35,10 @@ pub fn find(folder: &Path, command: &[String]) -> BTreeMap<String, Digest> {
         .iter()
         .filter_map(|argument| Some(argument.split_once('=')?.1));
     let names = values.chain(parts.iter().copied()).map(str::to_owned);
-    let mut files = BTreeMap::new();
-    for name in modules.chain(command.iter().cloned()).chain(names) {
-        if files.len() < FILES_MAX
-            && belongs_to_user(folder, &name)
-            && let Some(digest) = small_digest(&folder.join(&name))
-        {
-            files.insert(name, digest);
-        }
-    }
-    files
+    let mut seen = BTreeSet::new();
+    let all = modules.chain(command.iter().cloned()).chain(names);
+    all.filter(|name| seen.insert(name.clone()) && belongs_to_user(folder, name))
+        .collect()
 }
 
 /// Files of the system may well differ between machines. So may `.venv/bin/python`, which is a link to such a file.

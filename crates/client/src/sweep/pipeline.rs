@@ -1,14 +1,18 @@
 //! Reads a file with several specs, finds the predecessors that a spec names, and submits steps together.
 
 use std::collections::BTreeMap;
+use std::fs::Metadata;
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bonfire_domain::Digest;
 use bonfire_domain::spec::{
     Problem, STEPS_MAX, Spec, TEXT_BYTES_MAX, nearest, order_steps, split_documents,
 };
+use bonfire_domain::view::{SweepRow, time_of};
 use bonfire_proto::bodies::StepBody;
 use bonfire_proto::client::Fleet;
+use bonfire_store::checkout::small_digest;
 
 use super::spec_file::{SpecFile, problems_failure};
 use super::submit::Submission;
@@ -143,19 +147,54 @@ pub fn has_other_program(file: &SpecFile, stored: &Spec) -> bool {
 }
 
 /// Whether the files that the command of a step in place names have changed. Its other code is unknown.
-pub fn has_other_named_files(stored: &Spec) -> bool {
+///
+/// # Errors
+/// The fleet does not answer.
+pub async fn has_other_named_files(
+    fleet: &Fleet,
+    row: &SweepRow,
+    stored: &Spec,
+) -> Result<bool, Error> {
     let Some((program, here)) = stored
         .program
         .as_ref()
         .and_then(|program| Some((program, program.here.as_ref()?)))
     else {
-        return false;
+        return Ok(false);
     };
-    // A file that did not exist at the submission is a result of some step.
-    let now = named_files::find(here.folder.as_ref(), &program.command);
-    here.files
+    let folder = Path::new(&here.folder);
+    if here
+        .files
         .iter()
-        .any(|(name, digest)| now.get(name) != Some(digest))
+        .any(|(name, digest)| small_digest(&folder.join(name)) != Some(*digest))
+    {
+        return Ok(true);
+    }
+    let Some(last) = row.trials.checked_sub(1) else {
+        return Ok(false);
+    };
+    // Large files have no hash, and may be results of the step itself. So only a change after its end counts.
+    let attempts = documents::trial(fleet, &format!("{}/{last}", row.sweep))
+        .await?
+        .attempt_history;
+    let ended = attempts
+        .last()
+        .and_then(|attempt| time_of(attempt.ended.as_ref()?));
+    let others = named_files::names(folder, &program.command)
+        .into_iter()
+        .filter(|name| !here.files.contains_key(name));
+    let changed = others
+        .filter_map(|name| {
+            folder
+                .join(name)
+                .metadata()
+                .ok()
+                .filter(Metadata::is_file)?
+                .modified()
+                .ok()
+        })
+        .max();
+    Ok(ended.is_some_and(|ended| changed > Some(UNIX_EPOCH + Duration::from_millis(ended.0))))
 }
 
 /// Creates all sweeps or none, and returns their names.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Sweep, Trial};
+use super::{Cluster, Sweep, Trial, TrialState};
 use crate::checkpoint::Checkpoint;
 use crate::outputs::FileSet;
 use crate::spec::{InputSource, TrialValue, parameters_json};
@@ -82,6 +82,14 @@ impl Sweep {
         }
     }
 
+    /// An edit may have taken the parameters of a trial out of the search.
+    fn is_in_space(&self, trial: &Trial) -> bool {
+        self.spec
+            .search
+            .iter()
+            .all(|search| search.space.contains(&trial.parameters))
+    }
+
     fn handed_checkpoint<'a>(&self, trial: &'a Trial) -> Option<&'a Checkpoint> {
         let step = if self.has_objective() {
             self.best_checkpoint(trial.number)?
@@ -105,10 +113,27 @@ impl Sweep {
             || self.spec.is_mean_over_instances();
         let has_value =
             self.handed_checkpoint(trial).and_then(|one| one.value) == self.value_of(trial);
-        if self.has_objective() && !is_mean && !trial.checkpoints.is_empty() && !has_value {
-            return Some("it has no checkpoint of the evaluation with which it has won".to_owned());
-        }
-        self.deleted_outputs(trial.number).cloned()
+        let has_keep = self
+            .spec
+            .program
+            .iter()
+            .any(|program| program.keep.is_some());
+        let doubt = if self.has_objective()
+            && !is_mean
+            && !trial.checkpoints.is_empty()
+            && !has_value
+        {
+            "that trial has no checkpoint of its best evaluation"
+        } else if trial.state == TrialState::Failed {
+            "that trial has the best value, but has failed afterwards"
+        } else if !self.is_in_space(trial) {
+            "that trial has the best value, but its parameters are no longer in the search"
+        } else if self.spec.runs_in_place() && has_keep && self.spec.step.file.is_none() {
+            "that trial ran in place, and has stored only those matches of keep that it has changed"
+        } else {
+            self.deleted_outputs(trial.number)?
+        };
+        Some(doubt.to_owned())
     }
 }
 
@@ -134,11 +159,10 @@ impl Cluster {
                 trials: Vec::new(),
             };
             let handed = sweep.handed_trials();
-            for trial in sweep
-                .trials()
-                .iter()
-                .filter(|trial| handed.contains(&trial.number))
-            {
+            for trial in sweep.trials().iter().filter(|trial| {
+                handed.contains(&trial.number)
+                    && (sweep.has_objective() || sweep.is_in_space(trial))
+            }) {
                 self.add_trial(&mut input, source, sweep, trial)?;
                 if let Some(doubt) = sweep.doubt_about(trial) {
                     step.findings.add_warning(

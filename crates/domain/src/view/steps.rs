@@ -118,6 +118,9 @@ fn why_no_success(predecessor: Option<&Sweep>) -> Option<String> {
         _ => return None,
     };
     let remedy = match sweep.next {
+        _ if sweep.spec.step.hands_over => {
+            format!("see bonfire trial logs {name}/0, correct the spec, and run it with --resume")
+        }
         _ if sweep.count(TrialState::Failed) > 0 => {
             format!("mend it with bonfire sweep retry {name}")
         }

@@ -185,12 +185,13 @@ impl ProgramLaunch<'_> {
         }
         // The restored files are not outputs.
         note_sent(&self.trial.begin.spool).map_err(io_failed("list the files"))?;
-        // An earlier start may have written matches that were lost with its worker.
+        // An earlier start may have written matches that were lost with its worker. The followers of a step also need the matches that
+        // its script has found finished, and has skipped.
         let keep = self
             .program
             .keep
             .as_deref()
-            .filter(|_| self.trial.id().attempt.0 == 1);
+            .filter(|_| self.trial.id().attempt.0 == 1 && self.sweep.step.file.is_none());
         Ok(here::InitialFiles {
             keep_matches: here::keep_matches(&self.folder.work, keep.unwrap_or_default())
                 .map_err(unusable)?,
