@@ -192,6 +192,9 @@ pub enum Command {
     /// Show each GPU with its owner and load, and the queue; live in a terminal
     #[command(after_help = "Examples:\n  bonfire top\n  bonfire top -o json")]
     Top,
+    /// Import the rows of a step, or export the models among its inputs. Workers run this
+    #[command(hide = true)]
+    HandOver { step: String },
     /// Simulate a sweep on a table of known results
     #[command(
         after_help = "Examples:\n  bonfire sim space.yaml --table results.parquet --workers 64\n  bonfire sim space.yaml --table results.parquet --workers 512 --mtbf 2h --seed 3 -o json"

@@ -148,6 +148,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
         Command::Checkpoint(command) => model::checkpoint::run(global, command).await,
         Command::Dataset(command) => dataset::run(global, command).await,
         Command::Feature(command) => dataset::feature::run(global, command).await,
+        Command::HandOver { step } => model::hand_over::run(step).await,
         Command::Top => fleet::top::run(global).await,
         Command::Queue(args) => fleet::queue::run(global, args).await,
         Command::Fleet(command) => fleet::run(global, command).await,

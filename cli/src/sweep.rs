@@ -5,7 +5,6 @@ mod console;
 pub mod edit;
 pub mod export;
 pub mod foreground;
-mod hand_over;
 pub mod importance;
 pub mod init;
 pub mod logs;
@@ -49,7 +48,6 @@ const CANCELLED_MAX: Duration = Duration::from_secs(5);
 
 pub async fn run(global: &Global, command: &SweepCommand) -> Outcome {
     match command {
-        SweepCommand::HandOver { step } => hand_over::run(step).await,
         SweepCommand::Submit(args) => run::submit(global, args).await,
         SweepCommand::Preview(args) => preview::run(global, args).await,
         SweepCommand::List(args) => list(global, args).await,

@@ -8,9 +8,6 @@ use super::{LocalArgs, SpecArgs, WorkArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum SweepCommand {
-    /// Import the rows of a step, or export the models among its inputs. Workers run this
-    #[command(hide = true)]
-    HandOver { step: String },
     /// Submit a sweep and print its name, without waiting for results
     ///
     /// Without a running coordinator, the sweep is only stored; start it with `bonfire sweep resume`.

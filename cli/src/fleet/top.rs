@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::queue::read;
 use crate::args::Global;
 use crate::connect::console::{RawMode, read_input, window_size};
+use crate::connect::local::is_listening;
 use crate::connect::signals::Signals;
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
@@ -59,6 +60,10 @@ impl Fleet {
     /// Connects each time, and so follows a new leader, and keeps no data directory from other commands.
     async fn read(global: &Global) -> Result<Fleet, Error> {
         let link = Link::open(global, IfMissing::Fail).await?;
+        // In its data directory, this process stands in for a stopped coordinator, but hears no worker.
+        if let Some(stranded) = link.stranded_workers().await? {
+            return Err(Error::unreachable(stranded.to_string()));
+        }
         Ok(Fleet {
             machines: read(&link, "/v1/fleet/machines").await?,
             queue: read(&link, "/v1/queue").await?,
@@ -70,6 +75,11 @@ impl Fleet {
 async fn refresh(global: &Global, latest: watch::Sender<Fleet>) -> Error {
     loop {
         tokio::time::sleep(REFRESH_EVERY).await;
+        // Opening the data directory would get in the way of the coordinator that is to be started there.
+        if global.addresses().is_empty() && !is_listening(&global.data_dir()).await {
+            latest.send_modify(|shown| shown.is_stale = true);
+            continue;
+        }
         match tokio::time::timeout(ANSWER_TIMEOUT, Fleet::read(global)).await {
             Ok(Ok(fleet)) => latest.send_modify(|shown| *shown = fleet),
             Ok(Err(failure)) if failure.kind != ErrorKind::Unreachable => return failure,

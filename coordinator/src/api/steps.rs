@@ -206,7 +206,7 @@ fn hand_over_spec(context: &Context, name: &str, step: &Spec) -> Result<String, 
         "kind": "sweep",
         "version": 1,
         "name": "inputs",
-        "command": ["bonfire", "sweep", "hand-over", "--", name],
+        "command": ["bonfire", "hand-over", "--", name],
         "files": [],
         "keep": ["model.*"],
     });

@@ -13,10 +13,9 @@ use super::{folder, log_of, reason_of, submit, wait_for_line};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Additions to the stand-in for NVIDIA's library. GPU 1 has a load of 41 %.
-const LOAD: &str = r#"
+/// The stand-in for NVIDIA's library, with a figure for power.
+const WITH_POWER: &str = r#"
 #include "nvml.c"
-int nvmlDeviceGetUtilizationRates(Device *device, unsigned *rates) { rates[0] = 40 + device->number; return SUCCESS; }
 int nvmlDeviceGetPowerUsage(Device *, unsigned *milliwatts) { *milliwatts = 250500; return SUCCESS; }
 "#;
 
@@ -52,12 +51,15 @@ fn all_trials_record_what_they_use() {
     compiler.args(["-std=gnu2x", "-shared", "-fPIC", "-I"]);
     compiler.arg(repository().join("tests/support/stand_in"));
     compiler
-        .arg(spec_file(fleet.dir.path(), "load.c", LOAD))
+        .arg(spec_file(fleet.dir.path(), "load.c", WITH_POWER))
         .arg("-o");
     compiler.arg(fleet.dir.path().join("libnvidia-ml.so.1"));
     assert!(compiler.status().unwrap().success());
+    spec_file(fleet.dir.path(), "GPU-0a.load", "40");
+    spec_file(fleet.dir.path(), "GPU-1a.load", "41");
     let mut worker = fleet.command(["worker", "--coordinator", &fleet.address(), "--slots", "1"]);
     worker
+        .env("STAND_IN_FAULTS", fleet.dir.path())
         .env("LD_LIBRARY_PATH", fleet.dir.path())
         .env("STAND_IN_GPUS", "80,80");
     let mut worker = worker

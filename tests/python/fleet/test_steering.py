@@ -25,6 +25,8 @@ def test_the_operator_moves_a_job_ahead_and_gives_another_more_time(fleet):
     home = fleet.home("ann")
     long = fleet.submit("ann", "echo ready; until [ -e go ]; do sleep 0.1; done", "--here", "--time=12s")
     fleet.run("sweep", "edit", long, "--set", "limits.time=2h")
+    fleet.run("sweep", "edit", long, "--set", "limits.time=5s")
+    assert fleet.json("queue")["running"][0]["limit_seconds"] == 7200
     for name in ["early", "urgent"]:
         fleet.by("ann", "sweep", "submit", "--here", "--name", name, "--", "sh", "-c", f"echo {name} >> order")
     fleet.by("bob", "sweep", "edit", "urgent", "--set", "resources.priority=-1", code=None)

@@ -59,7 +59,8 @@ def submitted(process):
 
 
 def test_the_readme_trains_on_two_workers_and_has_the_same_weights_after_a_kill(reader):
-    changes = {"configs/data/digits.csv": f"{ROOT}/configs/data/digits.csv", "/tmp/": "", "epochs: 100": "epochs: 12"}
+    changes = {"/tmp/": "", "configs/data/digits.csv": f"{ROOT}/configs/data/digits.csv", "epochs: 300": "epochs: 50"}
+    changes["bonfire-data/worker-token"] = "../laptop/bonfire-data/worker-token"
     reader.open("README.md", changes)
     reader.follow(until="sweep watch")
     wait_until(lambda: saved_epochs(reader, "last"))

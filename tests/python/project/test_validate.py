@@ -41,6 +41,7 @@ def examples():
     texts = [(path, path.read_text()) for name in ["configs", "examples"] for path in (ROOT / name).glob("**/*.yaml")]
     for path in [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]:
         texts += [(path, block) for block in re.findall(r"```yaml\n(.*?)```", path.read_text(), re.S)]
+    texts = [(path, step) for path, text in texts for step in text.split("\n---\n")]
     return [(path.name, kind[1], text) for path, text in texts if (kind := KIND.search(text))]
 
 

@@ -119,3 +119,10 @@ def test_hours_and_their_load_outlast_their_sweep(server):
     assert float(row["gpu_hours"]) == round(total["gpu_hours"], 4) > 0 and row["load_percent"] == "90.0"
     assert server.json("queue", "--period=2020")["users"] == []
     assert "is no period" in server.by("guest", "queue", "--period=soon", code=2)
+
+
+def test_top_in_the_data_directory_says_that_the_coordinator_has_died(server):
+    with terminal([server.binary, "top", "--data", str(server.data)]) as shown:
+        shown.wait_for("q quits")
+        server.end("coordinator", kill=True)
+        shown.wait_for("OUTDATED")

@@ -280,17 +280,6 @@ def test_a_registered_trial_has_a_card(server, page):
     page.get_by_text("No server of this version has reported").wait_for()
 
 
-def test_the_overview_shows_the_load_of_gpus(page):
-    def add_gpu(route):
-        fleet = route.fetch().json()
-        gpu = {"device": "cuda:0", "load_percent": 87, "memory_used_bytes": 12e9, "memory_bytes": 80e9}
-        fleet["workers"][0]["gpus"] = [gpu]
-        route.fulfill(json=fleet)
-
-    page.route("**/v1/fleet", add_gpu, times=1)
-    expect(page.get_by_role("table", name="Workers")).to_contain_text("87 %, 12.0 GB of 80.0 GB")
-
-
 def test_an_axis_fits_the_good_values(page):
     extent = "async ([values, options]) => (await import('/pages/series.js')).extent(values, options)"
     values = [10, 30, *range(90, 100)]

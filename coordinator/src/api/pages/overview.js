@@ -92,7 +92,7 @@ function sweepCard(sweep, curves, queue) {
     { key: sweep.sweep, class: "card sweep" },
     h("div", { class: "head" }, h("h3", {}, sweepLink(sweep.sweep)), sweep.owner && quiet(sweep.owner), badge(stateOf(sweep))),
     objective.metric && h("div", { class: "best" }, h("div", {}, value || quiet("No value yet")), bestCurve(sweep, curves)),
-    sweep.limit && bar(finished(sweep) / sweep.limit, `Progress of ${sweep.sweep}`),
+    sweep.limit > 1 && bar(finished(sweep) / sweep.limit, `Progress of ${sweep.sweep}`),
     h(
       "div",
       { class: "head" },

@@ -53,29 +53,34 @@ fn belongs_to_user(folder: &Path, name: &str) -> bool {
     (is_beside || is_at_home || real.starts_with(folder)) && !real.ancestors().any(is_credentials)
 }
 
-#[test]
-fn scripts_settings_and_modules_are_found_but_no_data_or_keys() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().canonicalize().unwrap();
-    std::fs::create_dir(root.join("net")).unwrap();
-    for name in [
-        "net/train.py",
-        "my settings.yaml",
-        "job.sh",
-        "other.py",
-        ".env",
-    ] {
-        std::fs::write(root.join(name), name).unwrap();
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scripts_settings_and_modules_are_found_but_no_data_or_keys() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        std::fs::create_dir(root.join("net")).unwrap();
+        for name in [
+            "net/train.py",
+            "my settings.yaml",
+            "job.sh",
+            "other.py",
+            ".env",
+        ] {
+            std::fs::write(root.join(name), name).unwrap();
+        }
+        std::fs::write(root.join("rows.csv"), vec![0; 2 << 20]).unwrap();
+        std::os::unix::fs::symlink("/bin/sh", root.join("shell")).unwrap();
+        let command = [
+            "./shell",
+            "/bin/sh",
+            "bash job.sh; python -m net.train rows.csv .env net",
+            "--config=my settings.yaml",
+        ];
+        let expected = ["job.sh", "my settings.yaml", "net/train.py"]
+            .map(|name| (name.to_owned(), Digest::of(name.as_bytes())));
+        assert_eq!(find(&root, &command.map(str::to_owned)), expected.into());
     }
-    std::fs::write(root.join("rows.csv"), vec![0; 2 << 20]).unwrap();
-    std::os::unix::fs::symlink("/bin/sh", root.join("shell")).unwrap();
-    let command = [
-        "./shell",
-        "/bin/sh",
-        "bash job.sh; python -m net.train rows.csv .env net",
-        "--config=my settings.yaml",
-    ];
-    let expected = ["job.sh", "my settings.yaml", "net/train.py"]
-        .map(|name| (name.to_owned(), Digest::of(name.as_bytes())));
-    assert_eq!(find(&root, &command.map(str::to_owned)), expected.into());
 }

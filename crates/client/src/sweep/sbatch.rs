@@ -128,19 +128,24 @@ pub fn duration(slurm: &str) -> Option<String> {
     (seconds > 0).then(|| bonfire_domain::spec::Millis(seconds * 1_000).to_string())
 }
 
-#[test]
-fn lines_become_options() {
-    let script = "#!/bin/bash\r\n#SBATCH --gres=gpu:a100:2 -t1-12 # -N 9\r\n##SBATCH -N 4\n#SBATCH --mem 64gb --exclusive -J 'big'\n#SBATCH -o log\n";
-    assert_eq!(
-        advice(script),
-        [
-            "bonfire's options for them are --gpu 2 --time 36h --set resources.memory=64GiB --name big",
-            "bonfire trial logs prints the output",
-            "there is no option for --exclusive"
-        ]
-    );
-    assert!(advice("echo '#SBATCH -t 5'").is_empty());
-    let times = ["90", "1:30", "2:00:00", "2-0:00:00", "2h", "0"]
-        .map(|time| duration(time).unwrap_or_default());
-    assert_eq!(times, ["90m", "90s", "2h", "2d", "", ""]);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_become_options() {
+        let script = "#!/bin/bash\r\n#SBATCH --gres=gpu:a100:2 -t1-12 # -N 9\r\n##SBATCH -N 4\n#SBATCH --mem 64gb --exclusive -J 'big'\n#SBATCH -o log\n";
+        assert_eq!(
+            advice(script),
+            [
+                "bonfire's options for them are --gpu 2 --time 36h --set resources.memory=64GiB --name big",
+                "bonfire trial logs prints the output",
+                "there is no option for --exclusive"
+            ]
+        );
+        assert!(advice("echo '#SBATCH -t 5'").is_empty());
+        let times = ["90", "1:30", "2:00:00", "2-0:00:00", "2h", "0"]
+            .map(|time| duration(time).unwrap_or_default());
+        assert_eq!(times, ["90m", "90s", "2h", "2d", "", ""]);
+    }
 }

@@ -269,6 +269,7 @@ impl Sweep {
             }
         }
         self.record_shards_of(&spec);
+        self.record_kept_limits(&spec);
         self.set_spec(spec);
         self.steering.edited = Some(index);
         self.last_event = index;

@@ -1,4 +1,4 @@
-//! What is recorded of trials only for their users: how far a job has come, and which files a worker has found in place.
+//! What is recorded of trials only for their users: how far a job has come, its time limit, and which files a worker has found in place.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Cluster, Sweep, Trial};
 use crate::metric::{Point, is_system};
 use crate::origin::GitRevision;
+use crate::spec::Spec;
 use crate::{Attempt, AttemptId, Digest};
 
 /// Stored with postcard, so it never changes.
@@ -31,6 +32,8 @@ pub struct SeenFiles {
 pub(crate) struct Observed {
     progress: Arc<BTreeMap<u32, (Attempt, Progress)>>,
     files: Arc<BTreeMap<u32, Arc<SeenFiles>>>,
+    /// The time limits in milliseconds that attempts have kept when an edit has lowered `limits.time`.
+    kept_limits: BTreeMap<u32, (Attempt, u64)>,
 }
 
 impl Progress {
@@ -52,9 +55,41 @@ impl Sweep {
         (*attempt == trial.attempt && trial.observations.is_empty()).then_some(*progress)
     }
 
+    /// The time limit of the running attempt of a trial, in milliseconds.
+    pub fn time_limit_ms(&self, trial: &Trial) -> Option<u64> {
+        let kept = self
+            .named
+            .observed
+            .kept_limits
+            .get(&trial.number)
+            .filter(|(attempt, _)| *attempt == trial.attempt);
+        Some(limit_ms(&self.spec).max(kept.map_or(0, |(_, ms)| *ms))).filter(|ms| *ms < u64::MAX)
+    }
+
+    /// Must be called before an edit replaces the spec.
+    pub(super) fn record_kept_limits(&mut self, new: &Spec) {
+        if limit_ms(new) < limit_ms(&self.spec) {
+            let running = self
+                .running
+                .iter()
+                .filter_map(|number| self.live_trial(*number));
+            let kept = running.map(|trial| {
+                (
+                    trial.number,
+                    (trial.attempt, self.time_limit_ms(trial).unwrap_or(u64::MAX)),
+                )
+            });
+            self.named.observed.kept_limits = kept.collect();
+        }
+    }
+
     pub fn seen_files(&self, number: u32) -> Option<&SeenFiles> {
         self.named.observed.files.get(&number).map(Arc::as_ref)
     }
+}
+
+fn limit_ms(spec: &Spec) -> u64 {
+    spec.limits.time.map_or(u64::MAX, |limit| limit.0)
 }
 
 impl Cluster {

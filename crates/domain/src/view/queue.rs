@@ -34,7 +34,7 @@ pub struct RunningEntry {
     pub priority: i16,
     /// Since the start of the attempt.
     pub seconds: f64,
-    /// `limits.time`
+    /// `limits.time`, or the higher limit that the attempt has kept after an edit.
     #[serde(default)]
     pub limit_seconds: Option<f64>,
     /// Such as `epoch 7 of 20` or `step 1200`; `None` if the trial has reported nothing.
@@ -158,7 +158,10 @@ fn running(cluster: &Cluster, worker: &WorkerState, wall: WallMs) -> Vec<Running
             gpus: gpus(sweep, 1),
             priority: sweep.spec.resources.priority,
             seconds: ms as f64 / 1e3,
-            limit_seconds: sweep.spec.limits.time.map(|limit| limit.0 as f64 / 1e3),
+            limit_seconds: cluster
+                .current(id)
+                .and_then(|trial| sweep.time_limit_ms(trial))
+                .map(|ms| ms as f64 / 1e3),
             progress: cluster.current(id).and_then(|trial| progress(sweep, trial)),
             command: super::job_command(&sweep.spec),
         }

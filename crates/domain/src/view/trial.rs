@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     ArtifactDocument, AttemptDocument, TrialRow, artifacts_of, attempts, time_text, trial_row,
 };
-use crate::cluster::{Sweep, Trial};
+use crate::cluster::{Sweep, Trial, TrialState};
+use crate::spec::Millis;
 use crate::{Cluster, TrialId};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -88,6 +89,9 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         checkpoints: checkpoints(sweep, &trial),
         spec: spec.map_or(serde_json::Value::Null, |mut spec| {
             spec.tracking.notify.url = crate::spec::hidden_address(&spec.tracking.notify.url);
+            if trial.state == TrialState::Running {
+                spec.limits.time = sweep.time_limit_ms(&trial).map(Millis);
+            }
             // Refits and registered models take this spec, and need the rows, but not the steps that have made the rows.
             if spec.program.is_none() {
                 *spec.step = Default::default();

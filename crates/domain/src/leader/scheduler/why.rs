@@ -109,8 +109,13 @@ impl Leader {
         if let Some((owner, limit)) = sweep.owner().zip(self.gpu_limit(sweep.owner()))
             && self.members_allowed(cluster, sweep, 0) < members
         {
+            let remedy = if self.is_within_limit(sweep) {
+                format!("wait, or pause another sweep of {owner}")
+            } else {
+                "ask for fewer GPUs, or have the limit raised with bonfire token edit".to_owned()
+            };
             return Some(format!(
-                "it would exceed the limit of GPUs of {owner}, which is {limit}; wait, or pause another sweep of {owner}"
+                "it would exceed the limit of GPUs of {owner}, which is {limit}; {remedy}"
             ));
         }
         let slots = sweep.spec.resources.slots;

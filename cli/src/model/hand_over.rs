@@ -1,4 +1,4 @@
-//! `sweep hand-over`: the job that does for a step what a user would do between two steps. It imports the rows of a built-in model, or
+//! `hand-over`: the job that does for a step what a user would do between two steps. It imports the rows of a built-in model, or
 //! exports the built-in models that a program gets.
 
 use std::path::{Path, PathBuf};
@@ -68,7 +68,7 @@ async fn work(client: &Client, row: SweepRow) -> Result<(), Error> {
     let file = SpecFile::of_step(&row.sweep, spec, &inputs);
     file.check_data()?;
     let submission = submit::prepare(client, &file, None).await?;
-    super::validate::show_submission(&submission);
+    crate::sweep::validate::show_submission(&submission);
     let (before, dataset) = Digest::parse(&row.spec_digest)
         .zip(submission.dataset)
         .ok_or_else(|| Error::invalid("data.dataset names no input"))?;
