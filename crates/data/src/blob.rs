@@ -112,9 +112,9 @@ impl OutputDir {
 
     /// Syncs a blob and renames it to its digest.
     pub fn finish(&mut self, mut blob: BlobWriter, rows: u64) -> Result<DatasetFile, DataError> {
-        blob.complete()
+        let digest = blob
+            .complete()
             .map_err(|e| DataError::write(&blob.path, e))?;
-        let digest = Digest(*blob.hasher.finalize().as_bytes());
         if let Some(directory) = &self.directory {
             let path = directory.join(digest.hex());
             let existed = path.exists();
@@ -164,8 +164,7 @@ fn create_file(path: &Path) -> io::Result<Box<dyn Sink>> {
 /// A blob that is being written. If it is dropped unfinished, its file is removed.
 pub(crate) struct BlobWriter {
     pub path: PathBuf,
-    sink: Option<io::BufWriter<Box<dyn Sink>>>,
-    hasher: blake3::Hasher,
+    sink: Option<io::BufWriter<HashedSink>>,
     pub bytes: u64,
     has_temporary_file: bool,
 }
@@ -174,19 +173,25 @@ impl BlobWriter {
     fn new(path: PathBuf, sink: Box<dyn Sink>, has_temporary_file: bool) -> BlobWriter {
         BlobWriter {
             path,
-            sink: Some(io::BufWriter::with_capacity(1 << 17, sink)),
-            hasher: blake3::Hasher::new(),
+            sink: Some(io::BufWriter::with_capacity(
+                1 << 18,
+                HashedSink(sink, blake3::Hasher::new()),
+            )),
             bytes: 0,
             has_temporary_file,
         }
     }
 
-    fn complete(&mut self) -> io::Result<()> {
-        if let Some(sink) = self.sink.take() {
-            let mut sink = sink.into_inner().map_err(io::IntoInnerError::into_error)?;
-            sink.sync()?;
-        }
-        Ok(())
+    fn complete(&mut self) -> io::Result<Digest> {
+        let buffer = self
+            .sink
+            .take()
+            .ok_or_else(|| io::Error::other("the blob is finished"))?;
+        let HashedSink(mut sink, hasher) = buffer
+            .into_inner()
+            .map_err(io::IntoInnerError::into_error)?;
+        sink.sync()?;
+        Ok(Digest(*hasher.finalize().as_bytes()))
     }
 }
 
@@ -196,13 +201,27 @@ impl Write for BlobWriter {
             return Err(io::Error::other("the blob is finished"));
         };
         let written = sink.write(bytes)?;
-        self.hasher.update(&bytes[..written]);
         self.bytes += written as u64;
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(()) // the buffer is flushed once, at the end
+    }
+}
+
+/// Stands behind the buffer, because BLAKE3 only uses vector instructions for inputs of many kilobytes.
+struct HashedSink(Box<dyn Sink>, blake3::Hasher);
+
+impl Write for HashedSink {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.0.write(bytes)?;
+        self.1.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 

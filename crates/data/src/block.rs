@@ -1,6 +1,7 @@
 //! Typed access to the columns of a block of rows, for hashing, statistics and preparation.
 
 use bonfire_spec::dataset::{BLOCK_ROWS, ENCODED, IMAGE_BLOCK_ROWS};
+use rayon::prelude::*;
 
 use crate::arrow::array::{
     Array, AsArray, FixedSizeBinaryArray, Float64Array, LargeBinaryArray, LargeStringArray,
@@ -51,6 +52,14 @@ impl<'a> Values<'a> {
         }
     }
 
+    /// The numbers of a column without an empty cell.
+    pub fn full_numbers(&self) -> Option<&'a [f64]> {
+        match self {
+            Values::Numbers(numbers) if numbers.null_count() == 0 => Some(numbers.values()),
+            _ => None,
+        }
+    }
+
     pub fn is_null(&self, row: usize) -> bool {
         match self {
             Values::Numbers(a) => a.is_null(row),
@@ -87,5 +96,20 @@ impl Pixels<'_> {
             let (pixels, _) = image.as_chunks::<4>();
             pixels.iter().for_each(|p| act(f32::from_le_bytes(*p)));
         }
+    }
+}
+
+/// Calls `act` for each column of a block with `rows` rows: on all cores, unless the block is as small as a request for predictions.
+pub(crate) fn map_columns<C: Send, R: Send>(
+    columns: impl IntoIterator<Item = C>,
+    rows: usize,
+    act: impl Fn(C) -> R + Send + Sync,
+) -> Vec<R> {
+    const PARALLEL_CELLS_MIN: usize = 8_192;
+    let columns: Vec<C> = columns.into_iter().collect();
+    if columns.len() < 2 || columns.len().saturating_mul(rows) < PARALLEL_CELLS_MIN {
+        columns.into_iter().map(act).collect()
+    } else {
+        columns.into_par_iter().map(act).collect()
     }
 }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use crate::arrow::array::RecordBatch;
 use bonfire_spec::dataset::{DatasetFile, DatasetManifest};
 use bonfire_spec::id::Digest;
-use parquet::arrow::ProjectionMask;
-use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
+use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 
 use crate::block::block_rows;
+use crate::column_readers::ColumnReaders;
 use crate::error::DataError;
 use crate::source::run_decoder;
 
@@ -24,7 +24,7 @@ pub(crate) struct BlockReader<'a> {
     /// The index of the next file.
     next_file: usize,
     /// The current file, and the number of its rows that have not been returned yet.
-    open: Option<(PathBuf, ParquetRecordBatchReader, u64)>,
+    open: Option<(PathBuf, ColumnReaders, u64)>,
     /// Number of rows that have been returned.
     rows_read: u64,
 }
@@ -71,8 +71,8 @@ impl<'a> BlockReader<'a> {
                 self.open = Some(self.open_file(file)?);
                 continue;
             };
-            let batch = run_decoder(path, || Ok(reader.next().transpose()?))
-                .map_err(|e| DataError::damaged(path, e))?;
+            let batch =
+                run_decoder(path, || reader.next()).map_err(|e| DataError::damaged(path, e))?;
             let Some(batch) = batch else {
                 if *rows_left > 0 {
                     return Err(DataError::damaged(
@@ -97,10 +97,7 @@ impl<'a> BlockReader<'a> {
         }
     }
 
-    fn open_file(
-        &self,
-        file: &DatasetFile,
-    ) -> Result<(PathBuf, ParquetRecordBatchReader, u64), DataError> {
+    fn open_file(&self, file: &DatasetFile) -> Result<(PathBuf, ColumnReaders, u64), DataError> {
         let path = (self.blob)(&file.blob.digest);
         let opened = File::open(&path).map_err(|e| DataError::read(&path, e))?;
         check_size(&path, &opened, file.blob.bytes)?;
@@ -108,16 +105,20 @@ impl<'a> BlockReader<'a> {
         let rows = block_rows(columns.clone().map(|c| c.width));
         let names = columns.map(|c| c.name.as_str());
         let reader = run_decoder(&path, || {
-            let builder = ParquetRecordBatchReaderBuilder::try_new(opened)?;
-            let schema = builder.parquet_schema();
-            let leaves = (0..schema.num_columns())
-                .filter(|i| self.columns.contains(i))
-                .collect::<Vec<_>>();
-            let mask = ProjectionMask::leaves(schema, leaves);
-            builder.with_projection(mask).with_batch_size(rows).build()
+            let metadata = ArrowReaderMetadata::load(&opened, ArrowReaderOptions::default())?;
+            let present = self
+                .columns
+                .partition_point(|column| *column < metadata.schema().fields().len());
+            ColumnReaders::open(
+                &path,
+                &opened,
+                &metadata,
+                &self.columns[..present],
+                |builder| builder.with_batch_size(rows),
+            )
         });
         let reader = reader.map_err(|e| DataError::damaged(&path, e))?;
-        let schema = crate::arrow::array::RecordBatchReader::schema(&reader);
+        let schema = &reader.schema;
         if !schema.fields().iter().map(|f| f.name().as_str()).eq(names) {
             return Err(DataError::damaged(
                 &path,

@@ -31,7 +31,7 @@ pub(crate) use self::profile::is_bytes;
 use self::values::InvalidRows;
 pub use self::values::bytes_as_text;
 pub(crate) use self::values::{as_text, json_text, text_as_number};
-use crate::block::block_rows;
+use crate::block::{block_rows, map_columns};
 use crate::date::DateFormat;
 use crate::error::DataError;
 use crate::nulls::NullValues;
@@ -151,17 +151,23 @@ impl Schema {
             let mut arrays: Vec<ArrayRef> = Vec::with_capacity(columns.len());
             let mut invalid_rows =
                 InvalidRows::new(log.is_some_and(ImportLog::skips_rows), log.is_some());
-            for (plan, raw) in self.plans.iter().zip(columns) {
-                let array = match plan.kind {
-                    ColumnKind::Numeric => values::to_numbers(raw, plan, &mut invalid_rows),
-                    ColumnKind::Categorical | ColumnKind::Text => {
-                        values::to_texts(raw, plan, &mut invalid_rows)
-                    }
-                    ColumnKind::Image if plan.is_encoded() => {
-                        encoded::to_images(raw, plan, &chunk, self.images, &mut invalid_rows)
-                    }
-                    ColumnKind::Image => image::pixels(raw, plan),
-                };
+            let converted =
+                map_columns(self.plans.iter().zip(columns), chunk.rows, |(plan, raw)| {
+                    let mut invalid_rows = invalid_rows.clone();
+                    let array = match plan.kind {
+                        ColumnKind::Numeric => values::to_numbers(raw, plan, &mut invalid_rows),
+                        ColumnKind::Categorical | ColumnKind::Text => {
+                            values::to_texts(raw, plan, &mut invalid_rows)
+                        }
+                        ColumnKind::Image if plan.is_encoded() => {
+                            encoded::to_images(raw, plan, &chunk, self.images, &mut invalid_rows)
+                        }
+                        ColumnKind::Image => image::pixels(raw, plan),
+                    };
+                    (plan, array, invalid_rows)
+                });
+            for (plan, array, of_column) in converted {
+                invalid_rows.add_column(of_column);
                 arrays.push(array.map_err(|(row, problem)| chunk.error(row, &plan.name, problem))?);
             }
             let batch = RecordBatch::try_new(self.file_schema.clone(), arrays);

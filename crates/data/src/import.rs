@@ -82,8 +82,13 @@ fn import_into(
     drop(rows); // it may have the names of millions of files
     let mut rows = SourceReader::open(source, options, progress)?;
     let block = rows.read_block(schema.block_rows())?;
-    let (manifest, _, skipped) = write(rows, &schema, block, true, options, out()?, progress)?;
-    Ok((manifest, notices, skipped))
+    let (manifest, later, skipped) = write(rows, &schema, block, true, options, out()?, progress)?;
+    // Only the statistics have found these.
+    let of_columns: Vec<_> = later
+        .into_iter()
+        .filter(|one| one.column.is_some() && !notices.contains(one))
+        .collect();
+    Ok((manifest, [notices, of_columns].concat(), skipped))
 }
 
 /// Imports with the column kinds of the first block. `None` if these must be inferred from all rows.
@@ -178,7 +183,7 @@ fn write(
         return Err(unreadable(&rows, skipped));
     }
     written.out.keep()?;
-    Ok((manifest, log.notices(), skipped))
+    Ok((manifest, [log.notices(), written.notices].concat(), skipped))
 }
 
 fn unreadable(source: &SourceReader, rows: Vec<SkippedRow>) -> DataError {

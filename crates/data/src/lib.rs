@@ -13,6 +13,7 @@ mod block;
 mod block_reader;
 mod changes;
 mod checksums;
+mod column_readers;
 mod convert;
 mod date;
 mod derive;

@@ -83,6 +83,33 @@ pub(crate) fn parse(text: &str, decimal: Decimal) -> Option<Number> {
     })
 }
 
+/// A quicker [`parse`] for most cells: a minus sign, up to 15 digits, and a point. The digits and the power of ten are exact in an f64, so
+/// their quotient is rounded correctly. Source: Clinger 1990.
+pub(crate) fn parse_short(text: &str) -> Option<f64> {
+    let digits = text.strip_prefix('-').unwrap_or(text).as_bytes();
+    if digits.len() > 15 || !digits.first()?.is_ascii_digit() {
+        return None;
+    }
+    let mut integer = 0_i64;
+    let mut power = 0_i64; // until the point
+    for &byte in digits {
+        match byte {
+            b'0'..=b'9' => {
+                integer = integer * 10 + i64::from(byte - b'0');
+                power *= 10;
+            }
+            b'.' if power == 0 => power = 1,
+            _ => return None,
+        }
+    }
+    let value = integer as f64 / power.max(1) as f64;
+    Some(if digits.len() < text.len() {
+        -value
+    } else {
+        value
+    })
+}
+
 /// Whether a text is an id with an `E` among its digits. Nobody writes a number with leading zeros or four digits before an exponent that
 /// has no sign, or one that exceeds an f64.
 pub(crate) fn is_code(text: &str) -> bool {
@@ -273,6 +300,25 @@ mod tests {
         let read = |decimal| parse(text, decimal).map(|n| n.value);
         assert_eq!(read(Decimal::Point), point, "{text:?}");
         assert_eq!(read(Decimal::Comma), comma, "{text:?}");
+    }
+
+    #[test]
+    fn short_numbers_have_the_bits_of_the_standard_parser() {
+        for seed in 0..20_000 {
+            let random = crate::permute::mix(seed);
+            let mut text = (random % 10_u64.pow(1 + seed as u32 % 14)).to_string();
+            text.insert(1 + (random >> 50) as usize % text.len(), '.');
+            for text in [format!("-{text}"), text.replace('.', ""), text] {
+                assert_eq!(
+                    parse_short(&text).map(f64::to_bits),
+                    text.parse().ok().map(f64::to_bits),
+                    "{text}"
+                );
+            }
+        }
+        for text in ["", "-", ".", "1.2.3", "1e3", " 1", "9007199254740993"] {
+            assert_eq!(parse_short(text), None, "{text}");
+        }
     }
 
     #[test]

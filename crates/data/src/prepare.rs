@@ -55,8 +55,8 @@ use crate::prepared::Prepared;
 /// - `blob`: called each time a file is opened. Only one file is open at a time.
 ///
 /// Classification is split by class, regression at random, and text for a language model in file order. With `split.by`, rows with the same
-/// group or time stay together. Statistics and encodings come from the training rows only, computed in f64, in row order, on
-/// one thread.
+/// group or time stay together. Statistics and encodings come from the training rows only, computed in f64, in row order.
+/// The columns are shared among the threads of the current pool.
 ///
 /// # Errors
 /// [`DataError::Request`] if the request does not fit the data (label, columns, classes, split), [`DataError::Cell`] for a value with its

@@ -1,6 +1,8 @@
 //! Column statistics over all rows. Memory does not grow with the number of rows.
 
+mod filter;
 mod sample;
+mod spellings;
 
 use std::collections::HashMap;
 
@@ -9,11 +11,13 @@ use bonfire_spec::dataset::{Column, DISTINCT_MAX};
 use bonfire_spec::spec::ColumnKind;
 use foldhash::fast::RandomState;
 
-use crate::block::Values;
+use crate::block::{Values, map_columns};
 use crate::convert::ColumnPlan;
 use crate::number;
 
+use self::filter::NumberFilter;
 use self::sample::{Sample, distribution, retain_rows};
+use crate::notice::Notice;
 
 /// Number of most frequent values that a manifest lists for a column.
 const TOP_MAX: usize = 32;
@@ -96,8 +100,14 @@ impl<K: std::hash::Hash + Eq> FrequencyTable<K> {
             .filter(|(_, c)| **c >= count_min)
             .map(|(v, c)| (text(v), *c))
             .collect();
-        top.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
-        top.truncate(TOP_MAX);
+        let order =
+            |a: &(String, u64), b: &(String, u64)| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0));
+        if top.len() > TOP_MAX {
+            top.select_nth_unstable_by(TOP_MAX, order);
+            top.truncate(TOP_MAX);
+            top.shrink_to_fit();
+        }
+        top.sort_by(order);
         top
     }
 
@@ -125,6 +135,8 @@ struct ColumnStatistics {
     /// Total bytes of all texts or encoded images.
     bytes: u64,
     value_counts: ValueCounts,
+    /// Set once the table of numbers is full.
+    filter: Option<NumberFilter>,
     /// The values of the sampled rows. NaN where the value is missing.
     sample: Vec<f64>,
 }
@@ -168,15 +180,19 @@ impl DatasetStatistics {
             self.sample.add_block(self.rows, block.num_rows())
         };
         let is_kept = self.sample.shrink();
-        for (column, (plan, statistics)) in self.columns.iter_mut().enumerate() {
-            if let Some(values) = Values::of(block, column, plan.width) {
-                statistics.add(&values, self.rows);
-                statistics.add_sample(&values, &sampled);
-            }
-            if let Some(is_kept) = &is_kept {
-                retain_rows(&mut statistics.sample, is_kept);
-            }
-        }
+        map_columns(
+            self.columns.iter_mut().enumerate(),
+            block.num_rows(),
+            |(column, (plan, statistics))| {
+                if let Some(values) = Values::of(block, column, plan.width) {
+                    statistics.add(&values, self.rows);
+                    statistics.add_sample(&values, &sampled);
+                }
+                if let Some(is_kept) = &is_kept {
+                    retain_rows(&mut statistics.sample, is_kept);
+                }
+            },
+        );
         self.rows += block.num_rows() as u64;
         self.limit_counts();
     }
@@ -206,6 +222,20 @@ impl DatasetStatistics {
         }
     }
 
+    pub fn notices(&self) -> Vec<Notice> {
+        let notice =
+            |(plan, statistics): &(ColumnPlan, ColumnStatistics)| match &statistics.value_counts {
+                ValueCounts::Texts(table) if plan.kind == ColumnKind::Categorical => {
+                    Some(Notice::column(&plan.name, spellings::note(&table.counts)?))
+                }
+                _ => None,
+            };
+        map_columns(&self.columns, self.rows as usize, notice)
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
     pub fn finish(self) -> Vec<Column> {
         let is_wide = self.columns.len() > LISTED_COLUMNS_MAX;
         let column = |(plan, statistics): (ColumnPlan, ColumnStatistics)| {
@@ -215,7 +245,7 @@ impl DatasetStatistics {
             }
             column
         };
-        self.columns.into_iter().map(column).collect()
+        map_columns(self.columns, self.rows as usize, column)
     }
 }
 
@@ -225,6 +255,9 @@ impl ColumnStatistics {
         let row_number = |row: usize| rows_before + row as u64 + 1;
         match (values, &mut self.value_counts) {
             (Values::Numbers(numbers), ValueCounts::Numbers(counts)) => {
+                // A local copy stays in registers.
+                let mut moments = self.moments;
+                let mut keys = Vec::with_capacity(numbers.len());
                 for (row, x) in numbers.iter().enumerate() {
                     let Some(x) = x else {
                         self.nulls += 1;
@@ -232,11 +265,19 @@ impl ColumnStatistics {
                         continue;
                     };
                     if x.is_finite() {
-                        self.moments.add(x);
+                        moments.add(x);
                     } else {
                         self.first_infinite.get_or_insert(row_number(row));
                     }
-                    let bits = (x + 0.0).to_bits(); // -0 counts as 0
+                    keys.push((x + 0.0).to_bits()); // -0 counts as 0
+                }
+                self.moments = moments;
+                if counts.overflowed && !counts.counts.is_empty() {
+                    self.filter
+                        .get_or_insert_with(|| NumberFilter::of(counts.counts.keys().copied()))
+                        .retain(&mut keys);
+                }
+                for bits in keys {
                     counts.add(&bits, || bits);
                 }
             }

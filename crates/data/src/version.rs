@@ -13,6 +13,8 @@ use crate::block::Values;
 use crate::convert::ColumnPlan;
 
 const TAG: &[u8] = b"bonfire dataset 1\n";
+/// BLAKE3 is faster with long inputs.
+const HASHED_BYTES_MIN: usize = 256 << 10;
 const CANONICAL_NAN: u64 = 0x7ff8_0000_0000_0000;
 
 pub(crate) struct VersionHasher {
@@ -52,8 +54,10 @@ impl VersionHasher {
     pub fn add(&mut self, block: &RecordBatch) {
         for (column, width) in self.widths.iter().enumerate() {
             let buffer = &mut self.buffer;
-            buffer.clear();
             match Values::of(block, column, *width) {
+                Some(Values::Numbers(numbers)) if numbers.null_count() == 0 => {
+                    buffer.extend(numbers.values().iter().flat_map(|x| x.to_le_bytes()))
+                }
                 Some(Values::Numbers(numbers)) => {
                     for x in numbers {
                         buffer.extend_from_slice(
@@ -80,6 +84,7 @@ impl VersionHasher {
                     }
                 }
                 Some(Values::Encoded(images)) => {
+                    self.hasher.update(&std::mem::take(buffer));
                     for image in images {
                         let length = image.map_or(u64::MAX, |image| image.len() as u64);
                         self.hasher.update(&length.to_le_bytes());
@@ -88,12 +93,16 @@ impl VersionHasher {
                 }
                 None => {}
             }
-            self.hasher.update(buffer);
+            if buffer.len() >= HASHED_BYTES_MIN {
+                self.hasher.update(buffer);
+                buffer.clear();
+            }
         }
         self.rows += block.num_rows() as u64;
     }
 
     pub fn finish(mut self) -> Digest {
+        self.hasher.update(&self.buffer);
         self.hasher.update(&self.rows.to_le_bytes());
         Digest(*self.hasher.finalize().as_bytes())
     }

@@ -17,7 +17,7 @@ use serde_json::{Number, Value};
 
 use super::profile::{binary_as_text, readable};
 use super::{ColumnPlan, NumberFormat, advice, set_type};
-use crate::nulls::Missing;
+use crate::nulls::{Missing, NullValues};
 use crate::number;
 use crate::source::RawColumn;
 
@@ -25,6 +25,7 @@ use crate::source::RawColumn;
 pub(crate) type RowResult<T> = Result<T, (usize, String)>;
 
 /// The rows of a chunk that have a value that does not fit its column, each with the column and problem of the first such value.
+#[derive(Clone)]
 pub(super) struct InvalidRows {
     are_skipped: bool,
     pub skips_images: bool,
@@ -43,6 +44,14 @@ impl InvalidRows {
             rows: BTreeMap::new(),
             images: BTreeMap::new(),
         }
+    }
+
+    /// Must be called in the order of the columns.
+    pub fn add_column(&mut self, column: InvalidRows) {
+        for (row, problem) in column.rows {
+            self.rows.entry(row).or_insert(problem);
+        }
+        self.images.extend(column.images);
     }
 
     /// Like [`InvalidRows::or_none`], for an encoded image.
@@ -172,8 +181,14 @@ fn parse_cells(
     // Dates are slow to parse and often repeat, so results are cached.
     let mut dates: HashMap<&str, Option<f64>, RandomState> = HashMap::default();
     let is_date = matches!(plan.number_format, NumberFormat::Date(_));
+    let is_usual = plan.number_format == NumberFormat::Number(number::Decimal::Point)
+        && *plan.nulls == NullValues::default();
     for (row, cell) in cells.iter().enumerate() {
         let cell = cell.unwrap_or("");
+        if is_usual && let Some(value) = number::parse_short(cell) {
+            out.append_value(value);
+            continue;
+        }
         let cached = is_date.then(|| dates.get(cell).copied()).flatten();
         let value = match cached {
             Some(value) => value,

@@ -1,4 +1,5 @@
 //! Processes blocks in parallel: one thread computes digest and statistics, another writes files, while the caller reads the next blocks.
+//! All three share their columns among all cores.
 
 use std::panic::resume_unwind;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -14,6 +15,7 @@ use crate::arrow::datatypes::SchemaRef;
 use crate::blob::OutputDir;
 use crate::convert::Schema;
 use crate::error::DataError;
+use crate::notice::Notice;
 use crate::stats::DatasetStatistics;
 use crate::version::VersionHasher;
 
@@ -36,6 +38,7 @@ pub(crate) struct Pipeline {
 pub(crate) struct WrittenVersion {
     pub version: Digest,
     pub columns: Vec<Column>,
+    pub notices: Vec<Notice>,
     pub files: Vec<DatasetFile>,
     /// Removes the written files, unless `keep` is called.
     pub out: OutputDir,
@@ -127,6 +130,7 @@ impl Pipeline {
         let (version, statistics) = self.statistics.finish()?;
         Ok(WrittenVersion {
             version: version.finish(),
+            notices: statistics.notices(),
             columns: statistics.finish(),
             files: writer.finish(&mut out)?,
             out,

@@ -10,11 +10,14 @@ use bonfire_spec::dataset::{BLOCK_ROWS, DatasetFile};
 use bonfire_spec::spec::ColumnKind;
 use foldhash::fast::RandomState;
 use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_writer::{ArrowRowGroupWriterFactory, compute_leaves};
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::types::ColumnPath;
 
 use crate::blob::{BLOB_BYTES_AIM, BlobWriter, OutputDir};
+use crate::block::map_columns;
 use crate::convert::Schema;
 use crate::error::{DataError, io_error};
 
@@ -47,11 +50,48 @@ const NARROW_MAX: usize = 1_024;
 /// Maximum number of row groups in a file. Tiny images would otherwise exceed the 32,767 that Parquet allows.
 const GROUPS_MAX: usize = 8_192;
 
+/// Encodes and compresses the columns of each block on all cores.
+struct FileWriter {
+    file: SerializedFileWriter<SharedBlob>,
+    encoders: ArrowRowGroupWriterFactory,
+}
+
+impl FileWriter {
+    fn write_group(
+        &mut self,
+        schema: &SchemaRef,
+        block: &RecordBatch,
+    ) -> parquet::errors::Result<()> {
+        // No column of a dataset is nested, so each has one encoder.
+        let encoders = self
+            .encoders
+            .create_column_writers(self.file.flushed_row_groups().len())?;
+        let columns = encoders
+            .into_iter()
+            .zip(schema.fields().iter().zip(block.columns()));
+        let chunks = map_columns(
+            columns,
+            block.num_rows(),
+            |(mut encoder, (field, array))| {
+                compute_leaves(field, array)?
+                    .iter()
+                    .try_for_each(|leaf| encoder.write(leaf))?;
+                encoder.close()
+            },
+        );
+        let mut group = self.file.next_row_group()?;
+        for chunk in chunks {
+            chunk?.append_to_row_group(&mut group)?;
+        }
+        group.close().map(drop)
+    }
+}
+
 pub(crate) struct DatasetWriter {
     schema: SchemaRef,
     properties: WriterProperties,
     /// The current file and its number of rows.
-    open: Option<(ArrowWriter<SharedBlob>, SharedBlob, u64)>,
+    open: Option<(FileWriter, SharedBlob, u64)>,
     files: Vec<DatasetFile>,
 }
 
@@ -92,16 +132,18 @@ impl DatasetWriter {
                 let blob = SharedBlob(Arc::new(Mutex::new(Some(out.begin()?))));
                 let properties = Some(self.properties.clone());
                 let writer = ArrowWriter::try_new(blob.clone(), self.schema.clone(), properties);
-                (writer.map_err(|e| failed(&blob, e))?, blob, 0)
+                let (file, encoders) = writer
+                    .and_then(ArrowWriter::into_serialized_writer)
+                    .map_err(|e| failed(&blob, e))?;
+                (FileWriter { file, encoders }, blob, 0)
             }
         };
         writer
-            .write(block)
-            .and_then(|()| writer.flush())
+            .write_group(&self.schema, block)
             .map_err(|e| failed(&blob, e))?;
         let rows = rows + block.num_rows() as u64;
-        let has_many_groups = writer.flushed_row_groups().len() >= GROUPS_MAX;
-        if writer.bytes_written() as u64 >= BLOB_BYTES_AIM || has_many_groups {
+        let has_many_groups = writer.file.flushed_row_groups().len() >= GROUPS_MAX;
+        if writer.file.bytes_written() as u64 >= BLOB_BYTES_AIM || has_many_groups {
             self.close(out, writer, &blob, rows)
         } else {
             self.open = Some((writer, blob, rows));
@@ -128,11 +170,11 @@ impl DatasetWriter {
     fn close(
         &mut self,
         out: &mut OutputDir,
-        writer: ArrowWriter<SharedBlob>,
+        writer: FileWriter,
         blob: &SharedBlob,
         rows: u64,
     ) -> Result<(), DataError> {
-        writer.close().map_err(|e| failed(blob, e))?;
+        writer.file.close().map_err(|e| failed(blob, e))?;
         let finished = blob.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(finished) = finished {
             self.files.push(out.finish(finished, rows)?);

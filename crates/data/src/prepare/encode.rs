@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 
-use bonfire_spec::dataset::{Encoding, InputShape, MISSING_CATEGORY, PAD, UNKNOWN_CATEGORY};
+use bonfire_spec::dataset::{
+    Encoding, InputShape, MISSING_CATEGORY, PAD, UNKNOWN_CATEGORY, standardised,
+};
 use bonfire_spec::meaning::{Accepted, Categories, Tally, canonical, truth};
 use rayon::prelude::*;
 
@@ -248,6 +250,50 @@ impl Encoder {
         }
         let results = rows.par_chunks_exact_mut(row_bytes).enumerate().map(write);
         results.find_first(Result::is_err).unwrap_or(Ok(()))
+    }
+
+    /// Like [`Encoder::encode`], for several columns with their indices. All cores take tiles of rows that fit into their caches.
+    ///
+    /// # Errors
+    /// The first bad row, the index of its first bad column, and the problem.
+    pub fn encode_all(
+        &self,
+        columns: &[(usize, &Values<'_>)],
+        is_selected: impl Fn(usize) -> bool + Sync,
+        rows: &mut [u8],
+        row_bytes: usize,
+    ) -> Result<(), (usize, usize, String)> {
+        const TILE_BYTES: usize = 32 << 10;
+        let tile_rows = TILE_BYTES.div_ceil(row_bytes);
+        let encode_tile = |(number, tile): (usize, &mut [u8])| {
+            let errors = columns.iter().filter_map(|&(index, values)| {
+                let column = self.columns.get(index)?;
+                let mut cells = (number * tile_rows..)
+                    .zip(tile.chunks_exact_mut(row_bytes))
+                    .filter(|(i, _)| is_selected(*i))
+                    .map(|(i, row)| (i, &mut row[column.offset..]));
+                match (&column.encoding, values.full_numbers()) {
+                    // Most cells of most tables.
+                    (Encoding::Standardise { mean, std, .. }, Some(numbers))
+                        if !self.converts_dates =>
+                    {
+                        cells.find_map(|(i, cell)| {
+                            let written = standardised(numbers[i], *mean, *std)
+                                .map(|x| cell[..4].copy_from_slice(&x.to_le_bytes()));
+                            Some((i, index, written.err()?))
+                        })
+                    }
+                    _ => cells.find_map(|(i, cell)| {
+                        Some((i, index, self.write(index, values, i, cell).err()?))
+                    }),
+                }
+            });
+            errors.min()
+        };
+        rows.par_chunks_mut(tile_rows * row_bytes)
+            .enumerate()
+            .find_map_first(encode_tile)
+            .map_or(Ok(()), Err)
     }
 
     /// Writes the inputs for the features of a text or an image in a table. `None` is an empty cell.

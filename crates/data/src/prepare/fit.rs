@@ -14,7 +14,7 @@ use super::dates::SeenDates;
 use super::embedded::FeatureSums;
 use super::offset::NumberSample;
 use super::value_map::finite;
-use crate::block::Values;
+use crate::block::{Values, map_columns};
 use crate::error::DataError;
 use crate::stats::Moments;
 
@@ -23,6 +23,9 @@ const COUNTED_CATEGORIES_MAX: usize = 1 << 21;
 /// Of these, trees keep the most frequent ones, up to this number and this length of all names.
 const CATEGORIES_MAX: usize = 250_000;
 const CATEGORY_BYTES_MAX: usize = 8 << 20;
+
+/// Each step of a mean waits for the division of the step before. Meanwhile, the processor can work on other columns.
+const SIDE_BY_SIDE: usize = 4;
 
 /// Collects the statistics of the training rows.
 pub(super) struct Fit {
@@ -78,71 +81,64 @@ impl Fit {
         }
     }
 
-    /// Adds a value of a row. Other rows than those for training are only checked.
+    /// Adds rows of a block. Each column keeps the order of its rows.
     ///
-    /// - `index`: that of the column among those that the model reads.
+    /// - `rows`: the index of each row, and whether the row is for training. The other rows are only checked.
     ///
     /// # Errors
-    /// Says what is wrong with the value.
-    pub fn add(
+    /// The first bad row, the index of its first bad column among those that the model reads, and the problem.
+    pub fn add<'a>(
         &mut self,
-        index: usize,
-        values: &Values<'_>,
-        row: usize,
-        is_train: bool,
-    ) -> Result<(), String> {
-        let Some((_, state)) = self.columns.get_mut(index) else {
-            return Ok(());
-        };
-        if values.is_null(row) {
-            if let (ColumnState::Categories(counts), true) =
-                (state, is_train && self.missing_is_category)
-            {
-                *counts.entry(MISSING_CATEGORY.to_owned()).or_insert(0) += 1;
-            }
-            return Ok(());
-        }
-        match (state, values) {
-            (ColumnState::Numbers(state), Values::Numbers(numbers)) => {
-                let x = finite(numbers.value(row))?;
-                if is_train {
-                    state.add(x);
-                }
-            }
-            (ColumnState::Categories(counts), Values::Texts(texts)) if is_train => {
-                let text = texts.value(row);
-                if let Some(count) = counts.get_mut(text) {
-                    *count += 1;
-                } else if !self.for_trees && counts.len() as u64 == ONE_HOT_MAX {
-                    return Err(format!(
-                        "more than {ONE_HOT_MAX} different values, of which each would be a feature: drop the column"
-                    ));
-                } else if counts.len() < COUNTED_CATEGORIES_MAX {
-                    counts.insert(text.to_owned(), 1);
-                }
-            }
-            (
-                ColumnState::Pixels {
-                    largest,
-                    are_integers,
-                },
-                Values::Pixels(pixels),
-            ) => {
-                let mut finite = true;
-                pixels.for_each(row, |p| {
-                    finite &= p.is_finite();
-                    if is_train {
-                        *largest = largest.max(p.abs());
-                        *are_integers &= p >= 0.0 && p.fract() == 0.0;
+        columns: impl Iterator<Item = &'a Values<'a>>,
+        rows: &[(usize, bool)],
+    ) -> Result<(), (usize, usize, String)> {
+        let Fit {
+            missing_is_category,
+            for_trees,
+            ..
+        } = *self;
+        let training: Vec<_> = rows
+            .iter()
+            .filter(|(_, is_train)| *is_train)
+            .map(|(row, _)| *row)
+            .collect();
+        let mut columns: Vec<_> = self.columns.iter_mut().zip(columns).enumerate().collect();
+        let errors = map_columns(
+            columns.chunks_mut(SIDE_BY_SIDE),
+            rows.len() * SIDE_BY_SIDE,
+            |group| {
+                let mut plain = Vec::new();
+                let mut errors = Vec::new();
+                for (index, ((_, state), values)) in group {
+                    match (state, plain_numbers(values)) {
+                        (
+                            ColumnState::Numbers(Numbers {
+                                moments,
+                                sample: None,
+                                dates: None,
+                            }),
+                            Some(numbers),
+                        ) => plain.push((moments, numbers)),
+                        (state, _) => errors.extend(rows.iter().find_map(|&(row, is_train)| {
+                            Some((
+                                row,
+                                *index,
+                                state
+                                    .add(values, row, is_train, missing_is_category, for_trees)
+                                    .err()?,
+                            ))
+                        })),
                     }
-                });
-                if !finite {
-                    return Err("a pixel is not a finite number".to_owned());
                 }
-            }
-            _ => {}
-        }
-        Ok(())
+                for row in &training {
+                    for (moments, numbers) in &mut plain {
+                        moments.add(numbers[*row]);
+                    }
+                }
+                errors
+            },
+        );
+        errors.into_iter().flatten().min().map_or(Ok(()), Err)
     }
 
     /// Adds the features of a text or an image in a training row. `None` is an empty cell.
@@ -197,6 +193,73 @@ impl Fit {
             )));
         }
         Ok(encodings)
+    }
+}
+
+/// The numbers of a column in which no cell is empty or infinite.
+fn plain_numbers<'a>(values: &Values<'a>) -> Option<&'a [f64]> {
+    values
+        .full_numbers()
+        .filter(|numbers| numbers.iter().all(|x| x.is_finite()))
+}
+
+impl ColumnState {
+    fn add(
+        &mut self,
+        values: &Values<'_>,
+        row: usize,
+        is_train: bool,
+        missing_is_category: bool,
+        for_trees: bool,
+    ) -> Result<(), String> {
+        if values.is_null(row) {
+            if let (ColumnState::Categories(counts), true) = (self, is_train && missing_is_category)
+            {
+                *counts.entry(MISSING_CATEGORY.to_owned()).or_insert(0) += 1;
+            }
+            return Ok(());
+        }
+        match (self, values) {
+            (ColumnState::Numbers(state), Values::Numbers(numbers)) => {
+                let x = finite(numbers.value(row))?;
+                if is_train {
+                    state.add(x);
+                }
+            }
+            (ColumnState::Categories(counts), Values::Texts(texts)) if is_train => {
+                let text = texts.value(row);
+                if let Some(count) = counts.get_mut(text) {
+                    *count += 1;
+                } else if !for_trees && counts.len() as u64 == ONE_HOT_MAX {
+                    return Err(format!(
+                        "more than {ONE_HOT_MAX} different values, of which each would be a feature: drop the column"
+                    ));
+                } else if counts.len() < COUNTED_CATEGORIES_MAX {
+                    counts.insert(text.to_owned(), 1);
+                }
+            }
+            (
+                ColumnState::Pixels {
+                    largest,
+                    are_integers,
+                },
+                Values::Pixels(pixels),
+            ) => {
+                let mut finite = true;
+                pixels.for_each(row, |p| {
+                    finite &= p.is_finite();
+                    if is_train {
+                        *largest = largest.max(p.abs());
+                        *are_integers &= p >= 0.0 && p.fract() == 0.0;
+                    }
+                });
+                if !finite {
+                    return Err("a pixel is not a finite number".to_owned());
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 }
 

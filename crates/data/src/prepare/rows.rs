@@ -278,10 +278,19 @@ impl Statistics {
         mut splitter: Splitter,
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<(), DataError> {
+        let embedded: Vec<_> = selection
+            .features
+            .iter()
+            .enumerate()
+            .filter_map(|(index, position)| {
+                Some((index, *position, selection.embedded[*position]?))
+            })
+            .collect();
         scan(job, selection, 1, progress, |first, values, rows| {
-            for row in 0..rows {
+            let mut used = Vec::with_capacity(rows);
+            let divided = (0..rows).try_for_each(|row| {
                 if !selection.is_used(job, values, first, row)? {
-                    continue;
+                    return Ok(());
                 }
                 let row_index = first + row as u64;
                 let class = label.class(&values[selection.label], row).ok_or_else(|| {
@@ -294,23 +303,17 @@ impl Statistics {
                 let group = selection.split.map(|split| &values[split]);
                 let part = splitter.next(class, group, row);
                 let Some(part_rows) = self.rows.get_mut(part as usize) else {
-                    continue;
+                    return Ok(());
                 };
                 *part_rows += 1;
                 let is_train = part == RowPart::Train;
-                for (index, position) in selection.features.iter().enumerate() {
-                    let added = self.fit.add(index, &values[*position], row, is_train);
-                    let error = |e| selection.error(job, *position, row_index, e);
-                    added.map_err(error)?;
-                    if let Some(source) = selection.embedded[*position].filter(|_| is_train) {
-                        let features = job.features_of(source, &values[*position], first, row);
-                        self.fit
-                            .add_features(index, features.map_err(error)?.as_deref());
-                    }
-                }
-                if !is_train {
-                    continue;
-                }
+                used.push((row, is_train));
+if !is_train { return Ok(()); }
+for &(index, position, source) in &embedded {
+    let features = job.features_of(source, &values[position], first, row);
+    let features = features.map_err(|e| selection.error(job, position, row_index, e))?;
+    self.fit.add_features(index, features.as_deref());
+}
                 self.weights += selection.weight_of(job, values, first, row)?;
                 if let Some(count) = self.classes.get_mut(class) {
                     *count += 1;
@@ -318,10 +321,16 @@ impl Statistics {
                 if let (Label::Value { .. }, Values::Numbers(numbers)) =
                     (label, &values[selection.label])
                 {
-                    self.target.add(numbers.value(row));
-                }
-            }
-            Ok(())
+                    self.target.add(numbers.value(row)); } Ok(()) });
+            // A bad value in these rows comes before the row at which the division has failed.
+            let added = self.fit.add(
+                selection.features.iter().map(|position| &values[*position]),
+                &used,
+            );
+            added.map_err(|(row, index, e)| {
+                selection.error(job, selection.features[index], first + row as u64, e)
+            })?;
+            divided
         })
     }
 }

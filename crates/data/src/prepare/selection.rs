@@ -28,6 +28,21 @@ pub(super) struct Selection {
     pub embedded: Vec<Option<usize>>,
 }
 
+/// The columns of a [`Selection`] in one block.
+pub(super) struct BlockValues<'a> {
+    all: Vec<Values<'a>>,
+    /// The positions of the columns that have an empty cell. Only these can exclude a row.
+    with_nulls: Vec<usize>,
+}
+
+impl<'a> std::ops::Index<usize> for BlockValues<'a> {
+    type Output = Values<'a>;
+
+    fn index(&self, position: usize) -> &Values<'a> {
+        &self.all[position]
+    }
+}
+
 impl Selection {
     /// # Errors
     /// The dataset lacks the column of the weights.
@@ -90,7 +105,7 @@ impl Selection {
     pub fn is_used(
         &self,
         job: &PrepareRequest<'_>,
-        values: &[Values<'_>],
+        values: &BlockValues<'_>,
         first: u64,
         row: usize,
     ) -> Result<bool, DataError> {
@@ -114,7 +129,7 @@ impl Selection {
     pub fn weight_of(
         &self,
         job: &PrepareRequest<'_>,
-        values: &[Values<'_>],
+        values: &BlockValues<'_>,
         first: u64,
         row: usize,
     ) -> Result<f64, DataError> {
@@ -137,11 +152,12 @@ impl Selection {
     fn is_usable(
         &self,
         job: &PrepareRequest<'_>,
-        values: &[Values<'_>],
+        values: &BlockValues<'_>,
         first: u64,
         row: usize,
     ) -> Result<bool, DataError> {
-        for (position, column) in values.iter().enumerate() {
+        for &position in &values.with_nulls {
+            let column = &values[position];
             let is_label = position == self.label;
             let is_image = matches!(column, Values::Pixels(_) | Values::Encoded(_));
             if !column.is_null(row) || (self.is_text && !is_label) {
@@ -200,11 +216,17 @@ pub(super) fn scan(
     selection: &Selection,
     pass: u64,
     progress: &mut dyn FnMut(Progress) -> bool,
-    mut act: impl FnMut(u64, &[Values<'_>], usize) -> Result<(), DataError>,
+    mut act: impl FnMut(u64, &BlockValues<'_>, usize) -> Result<(), DataError>,
 ) -> Result<(), DataError> {
     let mut blocks = BlockReader::new(job.dataset, job.blob, &selection.columns);
     while let Some((first, batch)) = blocks.next()? {
-        let values = selection.values(job, &batch)?;
+        let with_nulls = (0..batch.num_columns())
+            .filter(|position| batch.column(*position).null_count() > 0)
+            .collect();
+        let values = BlockValues {
+            all: selection.values(job, &batch)?,
+            with_nulls,
+        };
         act(first, &values, batch.num_rows())?;
         let done = pass * job.dataset.rows + first + batch.num_rows() as u64;
         report(progress, done / PASSES, job.dataset.rows)?;

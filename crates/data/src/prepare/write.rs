@@ -110,8 +110,8 @@ impl<'a> Writer<'a> {
                 }
                 parts.push(part);
             }
+            let is_used = |row: usize| parts[row] != RowPart::Unused;
             for (index, position) in selection.features.iter().enumerate() {
-                let is_used = |row: usize| parts[row] != RowPart::Unused;
                 if let Some(source) = selection.embedded[*position] {
                     for row in (0..count).filter(|row| is_used(*row)) {
                         let features = job.features_of(source, &values[*position], first, row);
@@ -123,12 +123,21 @@ impl<'a> Writer<'a> {
                             &mut rows[row * row_bytes..],
                         );
                     }
-                    continue;
                 }
-                self.encoder
-                    .encode(index, &values[*position], is_used, &mut rows, row_bytes)
-                    .map_err(|(row, e)| selection.error(job, *position, first + row as u64, e))?;
             }
+            let columns = selection
+                .features
+                .iter()
+                .enumerate()
+                .filter(|(_, position)| selection.embedded[**position].is_none());
+            let columns: Vec<_> = columns
+                .map(|(index, position)| (index, &values[*position]))
+                .collect();
+            self.encoder
+                .encode_all(&columns, is_used, &mut rows, row_bytes)
+                .map_err(|(row, index, e)| {
+                    selection.error(job, selection.features[index], first + row as u64, e)
+                })?;
             if let Some(features) = job
                 .features
                 .first()

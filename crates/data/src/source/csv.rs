@@ -207,7 +207,7 @@ impl CsvRows {
         }
         let have = self.record.len();
         let want = self.is_kept.len();
-        let is_longer = self.record.iter().skip(want).any(|cell| !cell.is_empty());
+        let is_longer = have > want && self.record.iter().skip(want).any(|cell| !cell.is_empty());
         if is_longer {
             let advice = match self.delimiter {
                 _ if self.row == 1 => {
@@ -233,9 +233,11 @@ impl CsvRows {
         if self.is_short() && self.log.skips_rows() && !self.has_empty_ends {
             return Some(self.counts());
         }
-        let mut unnamed = self.record.iter().zip(&self.is_kept).skip(1);
+        let mut unnamed = (1..want)
+            .filter(|index| !self.is_kept[*index])
+            .filter_map(|index| self.record.get(index));
         unnamed
-            .any(|(cell, kept)| !kept && !cell.trim_ascii().is_empty())
+            .any(|cell| !cell.trim_ascii().is_empty())
             .then(|| "a value in a column without a name: name it in the header".to_owned())
     }
 
@@ -283,13 +285,18 @@ impl CsvRows {
 
     /// Adds the cells of the current row to their columns.
     fn append_row(&self, cells: &mut [LargeStringBuilder]) -> Result<(), DataError> {
-        let padded = self.record.iter().chain(std::iter::repeat(&b""[..]));
-        let kept = padded.zip(&self.is_kept).filter(|(_, kept)| **kept);
-        for ((cell, _), column) in kept.zip(cells) {
-            match std::str::from_utf8(cell) {
-                Ok("") => column.append_null(),
-                Ok(text) => column.append_value(text),
-                Err(_) => {
+        // One check of the whole row is much quicker than a check of each cell.
+        let row = std::str::from_utf8(self.record.as_slice()).ok();
+        let kept = (0..self.is_kept.len()).filter(|index| self.is_kept[*index]);
+        for (index, column) in kept.zip(cells) {
+            let range = self.record.range(index).unwrap_or_default();
+            match row
+                .and_then(|row| row.get(range.clone()))
+                .or_else(|| std::str::from_utf8(&self.record.as_slice()[range]).ok())
+            {
+                Some("") => column.append_null(),
+                Some(text) => column.append_value(text),
+                None => {
                     let problem = "not valid UTF-8: the delimiter splits a character".to_owned();
                     return Err(self.error(problem));
                 }

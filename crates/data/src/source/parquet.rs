@@ -7,15 +7,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bonfire_spec::dataset::BLOCK_ROWS;
-use parquet::arrow::ProjectionMask;
-use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::ParquetMetaData;
 
 use self::types::ColumnTypes;
 use super::import_log::ImportLog;
 use super::{Heading, RawChunk, RawColumn, RawRows, RowReader, check_names};
-use crate::arrow::array::{RecordBatch, RecordBatchReader};
+use crate::arrow::array::RecordBatch;
+use crate::column_readers::ColumnReaders;
 use crate::error::DataError;
 use crate::notice::Notice;
 use crate::options::Reading;
@@ -25,7 +24,7 @@ const BATCH_BYTES: i64 = 128 << 20;
 
 pub(super) struct ParquetRows {
     path: Arc<Path>,
-    reader: ParquetRecordBatchReader,
+    reader: ColumnReaders,
     headings: Vec<Heading>,
     types: ColumnTypes,
     /// Decoded rows that have not been returned yet.
@@ -49,19 +48,23 @@ impl ParquetRows {
             let index = types.index.iter().filter(|name| !reading.is_named(name));
             let excluded: Vec<String> = index.cloned().collect();
             let rows = metadata.metadata().file_metadata().num_rows();
-            let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata);
-            let fields = builder.schema().fields().iter().enumerate();
+            let fields = metadata.schema().fields().iter().enumerate();
             let kept = fields.filter(|(_, field)| !excluded.contains(field.name()));
             let kept: Vec<usize> = kept.map(|(i, _)| i).collect();
-            let mask = ProjectionMask::roots(builder.parquet_schema(), kept);
-            let batch_rows = batch_rows(builder.metadata());
-            let mut builder = builder.with_projection(mask).with_batch_size(batch_rows);
-            if let Some(thinning) = log.thinning() {
-                let (groups, selection) = thinning.rows(builder.metadata());
-                builder = builder.with_row_groups(groups);
-                builder = builder.with_row_selection(selection);
-            }
-            Ok((rows, builder.build()?, types, excluded))
+            let batch_rows = batch_rows(metadata.metadata());
+            let thinned = log
+                .thinning()
+                .map(|thinning| thinning.rows(metadata.metadata()));
+            let reader = ColumnReaders::open(path, &file, &metadata, &kept, |builder| {
+                let builder = builder.with_batch_size(batch_rows);
+                match thinned.clone() {
+                    Some((groups, selection)) => builder
+                        .with_row_groups(groups)
+                        .with_row_selection(selection),
+                    None => builder,
+                }
+            });
+            Ok((rows, reader?, types, excluded))
         });
         let (rows, reader, types, excluded) = opened?;
         if !excluded.is_empty() {
@@ -70,8 +73,7 @@ impl ParquetRows {
                 "the row index of a pandas table ({names}) is left out"
             )));
         }
-        let schema = reader.schema();
-        let fields = schema.fields().iter();
+        let fields = reader.schema.fields().iter();
         let headings: Vec<Heading> = fields
             .map(|field| Heading::new(field.name().as_str(), types.kind(field)))
             .collect();
@@ -106,18 +108,10 @@ impl RowReader for ParquetRows {
     fn read(&mut self, rows: usize) -> Result<Option<RawChunk>, DataError> {
         let batch = match self.rest.take() {
             Some(batch) => batch,
-            None => {
-                let reader = &mut self.reader;
-                let next = run_decoder(&self.path, || {
-                    Ok(reader
-                        .find(|b| !matches!(b, Ok(b) if b.num_rows() == 0))
-                        .transpose()?)
-                });
-                match next? {
-                    Some(batch) => batch,
-                    None => return Ok(None),
-                }
-            }
+            None => match run_decoder(&self.path, || self.reader.next())? {
+                Some(batch) => batch,
+                None => return Ok(None),
+            },
         };
         let count = rows.min(batch.num_rows());
         if count < batch.num_rows() {

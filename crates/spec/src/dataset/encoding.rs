@@ -231,6 +231,7 @@ impl Encoding {
 ///
 /// # Errors
 /// The result is not finite.
+#[inline]
 pub fn standardised(x: f64, mean: f64, std: f64) -> Result<f32, String> {
     let y = ((x - mean) / std) as f32;
     if y.is_finite() {

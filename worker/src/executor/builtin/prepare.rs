@@ -54,17 +54,12 @@ pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> 
         }
         true
     };
-    match task.preparation.fixed_encoding() {
-        None => task.run(order, outbox, &mut progress),
-        Some(_) => {
-            let pool = rayon::ThreadPoolBuilder::new()
-                .num_threads(order.threads)
-                .build();
-            let pool =
-                pool.map_err(|e| failed(Failure::Io, format!("cannot start a thread: {e}")))?;
-            pool.install(|| task.run(order, outbox, &mut progress))
-        }
-    }
+
+    let pool = rayon::ThreadPoolBuilder::new()
+        .num_threads(order.threads)
+        .build();
+    let pool = pool.map_err(|e| failed(Failure::Io, format!("cannot start a thread: {e}")))?;
+    pool.install(|| task.run(order, outbox, &mut progress))
 }
 
 fn json_error(error: serde_json::Error) -> AttemptEnd {
