@@ -1,5 +1,5 @@
 //! SGD, Adam and AdamW, which update slices of parameters in place. The operations and their order are those of burn, so the bits are the
-//! same.
+//! same, except that a subnormal state is stored as zero.
 //!
 //! Sources: Loshchilov and Hutter 2019, <https://arxiv.org/abs/1711.05101>; Kingma and Ba 2015, <https://arxiv.org/abs/1412.6980>
 //! (reordered as in its section 2, as in burn); Sutskever et al. 2013 for momentum.
@@ -295,7 +295,7 @@ impl Rule {
                     let g = decayed(*g * scale, p, decay);
                     let v = if is_first { g } else { g + v * momentum };
                     let g = if nesterov { v * momentum + g } else { v };
-                    *new_v = v;
+                    *new_v = flushed(v);
                     *new_p = p - g * lr;
                 }
             }
@@ -312,8 +312,8 @@ impl Rule {
                     let g = decayed(*g * scale, p, decay);
                     let m = m * b1 + g * f1;
                     let v = v * b2 + (g * g) * f2;
-                    *new_m = m;
-                    *new_v = v;
+                    *new_m = flushed(m);
+                    *new_v = flushed(v);
                     *new_p = p - ((m * factor) / (v.sqrt() + eps)) * lr;
                 }
             }
@@ -330,8 +330,8 @@ impl Rule {
                     let g = *g * scale;
                     let m = m * b1 + g * f1;
                     let v = v * b2 + (g * g) * f2;
-                    *new_m = m;
-                    *new_v = v;
+                    *new_m = flushed(m);
+                    *new_v = flushed(v);
                     *new_p = p * decay_factor - ((m / c1) / ((v / c2).sqrt() + eps)) * lr;
                 }
             }
@@ -344,120 +344,12 @@ fn decayed(g: f32, p: f32, decay: f32) -> f32 {
     if decay == 0.0 { g } else { p * decay + g }
 }
 
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use burn::module::{Module, Param};
-    use burn::optim::decay::WeightDecayConfig;
-    use burn::optim::momentum::MomentumConfig;
-    use burn::optim::{AdamConfig, AdamWConfig, GradientsParams, ModuleOptimizer, SgdConfig};
-    use burn::tensor::{Device, Tensor, TensorData};
-
-    use super::*;
-
-    #[derive(Module, Debug)]
-    struct One {
-        values: Param<Tensor<1>>,
-    }
-
-    fn spec(kind: OptimizerKind, decay: f64, momentum: f64, nesterov: bool) -> OptimizerSpec {
-        OptimizerSpec {
-            body_lr: None,
-            kind,
-            lr: 0.01,
-            weight_decay: decay,
-            clip_norm: None,
-            momentum,
-            nesterov,
-            betas: [0.9, 0.98],
-            eps: 1e-7,
-        }
-    }
-
-    fn burn_optimizer(spec: &OptimizerSpec) -> ModuleOptimizer {
-        let l2 =
-            (spec.weight_decay != 0.0).then(|| WeightDecayConfig::new(spec.weight_decay as f32));
-        let b1 = spec.betas[0] as f32;
-        let b2 = spec.betas[1] as f32;
-        match spec.kind {
-            OptimizerKind::Sgd => {
-                let momentum = MomentumConfig::new()
-                    .with_momentum(spec.momentum)
-                    .with_dampening(0.0)
-                    .with_nesterov(spec.nesterov);
-                SgdConfig::new()
-                    .with_momentum((spec.momentum != 0.0).then_some(momentum))
-                    .with_weight_decay(l2)
-                    .init()
-            }
-            OptimizerKind::Adam => AdamConfig::new()
-                .with_beta_1(b1)
-                .with_beta_2(b2)
-                .with_epsilon(spec.eps as f32)
-                .with_weight_decay(l2)
-                .init(),
-            OptimizerKind::Adamw => AdamWConfig::new()
-                .with_beta_1(b1)
-                .with_beta_2(b2)
-                .with_epsilon(spec.eps as f32)
-                .with_weight_decay(spec.weight_decay as f32)
-                .init(),
-        }
-    }
-
-    /// Compares twelve steps of this optimiser with the same steps of burn's. Snapshots of values and states must not change the bits.
-    #[track_caller]
-    fn check(spec: OptimizerSpec, length: usize) {
-        let wave = |seed: usize, i: usize| ((seed * 7919 + i * 31) as f32 * 0.013).sin();
-        let values: Vec<f32> = (0..length).map(|i| wave(0, i)).collect();
-        let mut block = Block::new(values.clone());
-        let device = Device::flex().autodiff();
-        let data = TensorData::new(values, [length]);
-        let mut module = One {
-            values: Param::from_data(data, &device),
-        };
-        let mut burn = burn_optimizer(&spec);
-        let mut optimizer = Optimizer::new(&spec, [length].into_iter());
-        for step in 1..=12 {
-            let gradient: Vec<f32> = (0..length).map(|i| wave(step, i) * 0.1).collect();
-            let lr = spec.lr / step as f64;
-            let mut grads = GradientsParams::new();
-            let data = TensorData::new(gradient.clone(), [length]);
-            let tensor = Tensor::<1>::from_data(data, &device.clone().inner());
-            grads.register(module.values.id, tensor);
-            module = burn.step(lr, module, grads);
-            // In turn, a snapshot shares nothing, the values, the states, or both.
-            let _values = (step & 1 == 1).then(|| block.share());
-            let _states = (step & 2 == 2).then(|| optimizer.share());
-            optimizer.step([(block.values_mut(), &gradient[..], lr)].into_iter(), 1.0);
-        }
-        let expected = module.values.val().into_data();
-        let expected = expected.as_slice::<f32>().unwrap();
-        let values = block.share();
-        let different = values
-            .iter()
-            .zip(expected)
-            .filter(|(a, b)| a.to_bits() != b.to_bits());
-        assert_eq!(different.count(), 0, "{spec:?}, {length} values");
-    }
-
-    #[test]
-    fn sgd_gives_the_same_bits_as_burn() {
-        check(spec(OptimizerKind::Sgd, 0.0, 0.0, false), 1_003);
-        check(spec(OptimizerKind::Sgd, 0.01, 0.9, false), 1_003);
-        check(spec(OptimizerKind::Sgd, 0.01, 0.9, true), 100_003);
-        check(spec(OptimizerKind::Sgd, 0.01, 0.0, false), 100_003);
-    }
-
-    #[test]
-    fn adam_gives_the_same_bits_as_burn() {
-        check(spec(OptimizerKind::Adam, 0.0, 0.0, false), 1_003);
-        check(spec(OptimizerKind::Adam, 0.01, 0.0, false), 100_003);
-    }
-
-    #[test]
-    fn adamw_gives_the_same_bits_as_burn() {
-        check(spec(OptimizerKind::Adamw, 0.0, 0.0, false), 1_003);
-        check(spec(OptimizerKind::Adamw, 0.01, 0.0, false), 100_003);
-    }
+/// Zero for a subnormal number. The state of an idle unit shrinks to such a number and stays there, and many processors need far longer
+/// for these numbers. Unlike the processors' flags for flushing, this gives the same bits everywhere.
+#[inline(always)]
+fn flushed(state: f32) -> f32 {
+    if state.is_subnormal() { 0.0 } else { state }
 }
+
+#[cfg(test)]
+mod tests;
