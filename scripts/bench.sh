@@ -22,6 +22,12 @@ if [ "${1:-}" = tables ]; then
   OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1 RAYON_NUM_THREADS=1 exec "$python" bench/peers/tables.py "${@:2}"
 fi
 
+if [ "${1:-}" = first-step ]; then
+  # Further arguments are --pairs N and --rows N.
+  use_binary
+  exec "$(bench/peers/install.sh first-step)" bench/peers/first_step.py "${@:2}"
+fi
+
 if [ "${1:-}" = function ]; then
   # Further arguments are --pairs N, --trials N and --tools bonfire optuna.
   use_binary
@@ -60,9 +66,12 @@ if [ "${1:-}" = collective ] && [[ "${2:-}" = G[789] ]]; then
 fi
 
 if [ "${1:-}" = burn ]; then
-  # A further argument is --pairs N.
+  # Further arguments are L3 for that figure instead of L1 and L2, and --pairs N.
   use_binary
-  scripts/rust-crates.sh build --release --bin variants >&2
+  scripts/rust-crates.sh build --release --bin variants --bin exchange >&2
+  if [ "${2:-}" = L3 ]; then
+    PYTHONPATH=tests exec scripts/python.sh bench/burn_exchange.py "$CARGO_TARGET_DIR/rust/release/exchange" "$(scripts/pytorch.sh)/bin/python" "${@:3}"
+  fi
   PYTHONPATH=tests exec scripts/python.sh bench/burn_trials.py "$CARGO_TARGET_DIR/rust/release/variants" "${@:2}"
 fi
 

@@ -4,8 +4,10 @@
 
 mod statistics;
 
+use std::collections::HashMap;
+
 use bonfire_trial::{Batch, Error, Group, Result, Shard, Trial};
-use burn::module::{Module, ModuleMapper, ModuleVisitor, Param};
+use burn::module::{Module, ModuleMapper, ModuleVisitor, Param, ParamId};
 use burn::optim::GradientsParams;
 use burn::tensor::{Tensor, TensorData};
 
@@ -41,7 +43,7 @@ pub fn synchronize<M: Module>(model: M, group: &mut Group) -> Result<M> {
             if first == own {
                 param
             } else {
-                param.map(|old| tensor_like(&old, &first).set_require_grad(old.is_require_grad()))
+                param.map(|old| tensor_like(&old, first).set_require_grad(old.is_require_grad()))
             }
         }
     }
@@ -92,28 +94,54 @@ pub fn gradients<M: Module>(
     let statistics = RunningStatistics::of(model);
     let mut length = PackedLengthCounter(statistics.length());
     model.visit(&mut length);
-    let mean = group.mean(batch, length.0, |shard| {
+    let mut buffer = group.take_buffer();
+    let mut memory = TensorMemory::new();
+    let mean = group.sum(batch, length.0, |shard| {
+        memory.clear();
         let gradients = backward(shard)?;
-        let mut values = Vec::with_capacity(length.0);
+        let weight = Group::weight(batch, shard);
+        let mut values = std::mem::take(&mut buffer);
         statistics.take_changes(model, &mut values);
-        pack(model, gradients, &mut values);
+        values.iter_mut().for_each(|change| *change *= weight);
+        memory = pack(model, gradients, weight, &mut values);
         Ok(values)
     })?;
     let (changes, values) = mean.split_at(statistics.length());
     statistics.apply(model, changes);
-    Ok(unpack(model, values))
+    let gradients = unpack(model, values, memory);
+    group.keep_buffer(mean);
+    Ok(gradients)
 }
+
+/// The memory of the gradients that were packed. The mean is unpacked into that memory.
+pub(crate) type TensorMemory = HashMap<ParamId, Vec<f32>>;
 
 /// Appends a flag (0 for no gradient) and the gradient for each trained tensor. The flag is needed because an optimiser skips a tensor
 /// without a gradient, but not a tensor whose gradient is zero.
-pub(crate) fn pack(model: &impl Module, gradients: GradientsParams, values: &mut Vec<f32>) {
-    model.visit(&mut GradientPacker { gradients, values });
+pub(crate) fn pack(
+    model: &impl Module,
+    gradients: GradientsParams,
+    weight: f32,
+    values: &mut Vec<f32>,
+) -> TensorMemory {
+    let mut length = PackedLengthCounter(0);
+    model.visit(&mut length);
+    values.reserve_exact(length.0);
+    let mut packer = GradientPacker {
+        gradients,
+        weight,
+        values,
+        memory: TensorMemory::new(),
+    };
+    model.visit(&mut packer);
+    packer.memory
 }
 
-pub(crate) fn unpack(model: &impl Module, values: &[f32]) -> GradientsParams {
+pub(crate) fn unpack(model: &impl Module, values: &[f32], memory: TensorMemory) -> GradientsParams {
     let mut unpacker = GradientUnpacker {
         gradients: GradientsParams::new(),
         values,
+        memory,
     };
     model.visit(&mut unpacker);
     unpacker.gradients
@@ -131,7 +159,9 @@ impl ModuleVisitor for PackedLengthCounter {
 /// Appends a model's gradients to the flat vector.
 struct GradientPacker<'a> {
     gradients: GradientsParams,
+    weight: f32,
     values: &'a mut Vec<f32>,
+    memory: TensorMemory,
 }
 
 impl ModuleVisitor for GradientPacker<'_> {
@@ -140,8 +170,12 @@ impl ModuleVisitor for GradientPacker<'_> {
         if param.is_require_grad()
             && let Some(gradient) = self.gradients.remove::<D>(param.id)
         {
-            self.values.push(1.0);
-            self.values.append(&mut read(gradient));
+            let weight = self.weight;
+            let gradient = read(gradient);
+            self.values.push(weight);
+            self.values
+                .extend(gradient.iter().map(|value| value * weight));
+            self.memory.insert(param.id, gradient);
         }
         self.values.resize(end, 0.0);
     }
@@ -151,6 +185,7 @@ impl ModuleVisitor for GradientPacker<'_> {
 struct GradientUnpacker<'a> {
     gradients: GradientsParams,
     values: &'a [f32],
+    memory: TensorMemory,
 }
 
 impl ModuleVisitor for GradientUnpacker<'_> {
@@ -158,9 +193,11 @@ impl ModuleVisitor for GradientUnpacker<'_> {
         if let Some([presence, gradient @ ..]) = self.values.split_off(..packed_length(param))
             && *presence != 0.0
         {
+            let mut values = self.memory.remove(&param.id).unwrap_or_default();
+            gradient.clone_into(&mut values);
             self.gradients.register(
                 param.id,
-                tensor_like(&param.val().without_autodiff(), gradient),
+                tensor_like(&param.val().without_autodiff(), values),
             );
         }
     }
@@ -181,7 +218,7 @@ pub(crate) fn read<const D: usize>(tensor: Tensor<D>) -> Vec<f32> {
         .unwrap_or_else(|error| panic!("cannot read a tensor from its device: {error}"))
 }
 
-fn tensor_like<const D: usize>(model: &Tensor<D>, values: &[f32]) -> Tensor<D> {
-    let data = TensorData::new(values.to_vec(), model.shape());
+fn tensor_like<const D: usize>(model: &Tensor<D>, values: Vec<f32>) -> Tensor<D> {
+    let data = TensorData::new(values, model.shape());
     Tensor::from_data(data, (&model.device(), model.dtype()))
 }

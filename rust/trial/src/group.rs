@@ -33,6 +33,8 @@ pub struct Group {
     peers: Option<collective::Group>,
     /// Counts the exchanges, so that workers notice if they are out of step.
     tag: u64,
+    /// See [`Group::keep_buffer`].
+    buffer: Vec<f32>,
 }
 
 impl Group {
@@ -50,6 +52,7 @@ impl Group {
             trial,
             peers,
             tag: 0,
+            buffer: Vec::new(),
         })
     }
 
@@ -71,18 +74,51 @@ impl Group {
         length: usize,
         mut compute: impl FnMut(&Shard) -> Result<Vec<f32>>,
     ) -> Result<Vec<f32>> {
+        self.sum(batch, length, |shard| {
+            let mut values = compute(shard)?;
+            let weight = Group::weight(batch, shard);
+            values.iter_mut().for_each(|value| *value *= weight);
+            Ok(values)
+        })
+    }
+
+    /// For `bonfire-burn`: the factor of a shard's values in the mean.
+    #[doc(hidden)]
+    pub fn weight(batch: &Batch, shard: &Shard) -> f32 {
+        shard.rows.len() as f32 / batch.positions.len() as f32
+    }
+
+    /// For `bonfire-burn`: keeps the memory of a result for the next step. The page faults of new memory take longer than the exchange.
+    #[doc(hidden)]
+    pub fn keep_buffer(&mut self, mut buffer: Vec<f32>) {
+        buffer.clear();
+        self.buffer = buffer;
+    }
+
+    /// For `bonfire-burn`: an empty vector with the memory that [`Group::keep_buffer`] has kept.
+    #[doc(hidden)]
+    pub fn take_buffer(&mut self) -> Vec<f32> {
+        std::mem::take(&mut self.buffer)
+    }
+
+    /// For `bonfire-burn`: like [`Group::mean`], for values that have their [`Group::weight`] already.
+    #[doc(hidden)]
+    pub fn sum(
+        &mut self,
+        batch: &Batch,
+        length: usize,
+        mut compute: impl FnMut(&Shard) -> Result<Vec<f32>>,
+    ) -> Result<Vec<f32>> {
         let shards = self.trial.virtual_shards() as u32;
         let mut tree = Tree::new(shards).map_err(Error::new)?;
         for shard in &batch.shards {
-            let mut values = compute(shard)?;
+            let values = compute(shard)?;
             if values.len() != length {
                 return Err(Error::new(format!(
                     "a shard has {} values instead of {length}",
                     values.len()
                 )));
             }
-            let weight = shard.rows.len() as f32 / batch.positions.len() as f32;
-            values.iter_mut().for_each(|value| *value *= weight);
             tree.add(shard.index as u32, values).map_err(Error::new)?;
         }
         let total = if self.peers.is_some() {

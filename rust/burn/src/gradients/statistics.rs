@@ -114,7 +114,7 @@ impl RunningStatistics {
         impl ModuleMapper for StatisticsWriter<'_> {
             fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
                 match self.0.get(&param.id) {
-                    Some(values) => param.map(|old| tensor_like(&old, values)),
+                    Some(values) => param.map(|old| tensor_like(&old, values.to_vec())),
                     None => param,
                 }
             }

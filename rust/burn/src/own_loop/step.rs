@@ -53,14 +53,26 @@ impl ShardedStep {
             ));
         }
         self.is_averaged = true;
-        let mut values = Vec::new();
-        pack(module, gradients, &mut values);
+        let mut values = group.take_buffer();
+        // Of a worker without a shard, only the length counts.
+        let weight = self
+            .batch
+            .shards
+            .get(self.shard)
+            .map_or(0.0, |shard| Group::weight(&self.batch, shard));
+        let memory = pack(module, gradients, weight, &mut values);
+        let length = values.len();
         self.gradients.push(values);
         if !self.is_at_last_shard() {
             return Ok(None);
         }
-        let mean = mean_of(std::mem::take(&mut self.gradients), &self.batch, group)?;
-        Ok(Some(unpack(module, &mean)))
+        let mut vectors = std::mem::take(&mut self.gradients).into_iter();
+        let mean = group.sum(&self.batch, length, |_| {
+            Ok(vectors.next().unwrap_or_default())
+        })?;
+        let gradients = unpack(module, &mean, memory);
+        group.keep_buffer(mean);
+        Ok(Some(gradients))
     }
 
     /// Must follow each run of the body. Returns the step, unless the step is complete.
