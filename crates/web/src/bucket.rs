@@ -1,6 +1,7 @@
 //! Opens a bucket of Amazon S3 or a compatible store, of Google Cloud Storage or of Azure. Credentials are found where the provider's own
 //! tools find them.
 
+mod archived;
 mod aws;
 mod azure;
 mod google;
@@ -16,6 +17,7 @@ use object_store::multipart::MultipartStore;
 use object_store::signer::Signer;
 use object_store::{ObjectStore, RetryConfig};
 
+pub use self::archived::ArchivedKeys;
 pub use self::aws::s3_trust;
 use self::requests::Requests;
 use crate::{Problem, Url, WebError};
@@ -37,6 +39,7 @@ pub struct Bucket {
     pub signer: Result<Arc<dyn Signer>, &'static str>,
     /// What follows the name of the bucket in its address, without the first slash. May be empty.
     pub path: String,
+    pub archived: ArchivedKeys,
 }
 
 impl Bucket {
@@ -46,6 +49,7 @@ impl Bucket {
             store: store.clone(),
             signer: Ok(store),
             path: String::new(),
+            archived: ArchivedKeys::default(),
         }
     }
 
@@ -170,6 +174,9 @@ fn explain_answer(error: &str) -> BucketError {
     let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();
     let problem = format!("the store answered {status}{detail}");
     let hint = match (status.get(..3), element("Region")) {
+        _ if matches!(element("Code"), Some("InvalidObjectState" | "BlobArchived")) => {
+            "restore the object from the archive".to_owned()
+        }
         (_, Some(region)) => format!("set AWS_REGION={region}"),
         (Some("400" | "401" | "403"), _) => {
             "check that the credentials are current, and that they give access to this bucket"

@@ -14,11 +14,14 @@ from typing import Any
 
 import bonfire
 
+from . import _tokens
 from ._files import Files
 from ._order import PIECE_BYTES, Layout
 from ._rows import WINDOW_BYTES, Row, Rows
 
 _HEADER_BYTES_MAX = 16 << 10
+# Enough for the header of a simple array of NumPy under another name.
+_PLAIN_START_BYTES = 256
 _HEADERS_AT_ONCE = 1024
 _LOST_MAX = 0.05
 
@@ -28,11 +31,13 @@ class ArrayRows(Rows):
         """window: the tokens in a row; without it, rows lie along the first axis."""
         self._files, self._is_window = files, window is not None
         self._positions, firsts, kinds = array("Q"), array("Q", [0]), set()
-        tokens = 0
+        tokens, indexes = 0, _tokens.indexes(files)
         for file, start in enumerate(_starts(files)):
             path = files.path(file)
             try:
-                offset, shape, self._dtype = _header(start, files.sizes[file], dtype)
+                size = files.sizes[file]
+                plain = _tokens.locate(path, start, size, indexes.get(path, b""))
+                offset, shape, self._dtype = _header(start, size, dtype, plain)
             except ValueError as error:
                 raise ValueError(f"cannot read {path}: {error}") from None
             if window and self._dtype.kind not in "iu":
@@ -91,32 +96,39 @@ class ArrayRows(Rows):
 
 
 def _starts(files: Files) -> Iterable[bytes]:
-    """The first bytes of each `.npy` file. Nothing for other files."""
+    """The first bytes of each file."""
     for first in range(0, len(files), _HEADERS_AT_ONCE):
         ranges: list[int] = []
         for file in range(first, min(first + _HEADERS_AT_ONCE, len(files))):
-            size = min(files.sizes[file], _HEADER_BYTES_MAX) * files.path(
-                file
-            ).endswith(".npy")
+            is_npy = files.path(file).endswith(".npy")
+            wanted = _HEADER_BYTES_MAX if is_npy else _PLAIN_START_BYTES
+            size = min(files.sizes[file], wanted)
             ranges += (files.positions[file], size) * 2
         yield from files.read(ranges)
 
 
-def _header(start: bytes, size: int, given: Any) -> tuple[int, tuple[int, ...], Any]:
+def _header(
+    start: bytes, size: int, given: Any, plain: _tokens.Tokens
+) -> tuple[int, tuple[int, ...], Any]:
     """Where the numbers of a file begin, their shape and their type."""
     import numpy
 
     npy: Any = numpy.lib.format
     # Some corpora name their plain files of tokens `.npy`.
     if not start.startswith(npy.MAGIC_PREFIX):
-        if given is None:
+        if given is None and plain.dtype is None:
             raise ValueError(
                 'it has no header of NumPy. Plain tokens need window= and their type, such as dtype="uint16"'
             )
-        dtype = numpy.dtype(given)
+        dtype, size = numpy.dtype(plain.dtype or given), size - plain.offset
+        # Tokens with a sign and without one have the same bytes.
+        if given is not None and numpy.dtype(given).itemsize != dtype.itemsize:
+            raise ValueError(
+                f"its header or .idx says {dtype}, not {numpy.dtype(given)}: leave out dtype="
+            )
         if size % dtype.itemsize:
             raise ValueError(f"its {size:,} bytes are no whole number of {dtype}")
-        return 0, (size // dtype.itemsize,), dtype
+        return plain.offset, (size // dtype.itemsize,), dtype
     header = io.BytesIO(start)
     read = (
         npy.read_array_header_1_0

@@ -58,6 +58,10 @@ class Files(ABC):
     def read(self, ranges: Sequence[int]) -> list[bytes]:
         """Four numbers for each range: its position and size, and those of the piece to download for it."""
 
+    @abstractmethod
+    def matching(self, pattern: str) -> Files:
+        """Other files of the same data."""
+
     def read_part(self, file: int, offset: int, size: int) -> bytes:
         """As far as the file reaches."""
         size = min(size, self.sizes[file] - offset)
@@ -93,6 +97,9 @@ class Folder(Files):
                 "and in data.files of the spec"
             )
         super().__init__(self._folder, self._list(pattern))
+
+    def matching(self, pattern: str) -> Files:
+        return Folder(Path(self._folder), pattern)
 
     def _list(self, pattern: str) -> Iterator[tuple[bytes, int, int]]:
         matches, position = _matcher(pattern), 0
@@ -145,6 +152,9 @@ class Streamed(Files):
         self._address = urlsplit(address)
         self._numbers = array("Q")  # of the files in the worker's index
         super().__init__("data.files", self._list(pattern))
+
+    def matching(self, pattern: str) -> Files:
+        return Streamed(self._address.geturl(), pattern)
 
     def _list(self, pattern: str) -> Iterator[tuple[bytes, int, int]]:
         index = self._get("index")

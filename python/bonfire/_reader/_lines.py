@@ -24,6 +24,8 @@ COMPRESSED = (".gz", ".zst", ".zstd")
 _LINE_BYTES_MAX = 256 << 20
 # The compressed bytes that are decompressed at once. Their text stays in memory for each lane.
 _INPUT_BYTES = 16 << 10
+# As with zstd --long=31. Only a file that was packed so takes that much memory.
+_WINDOW_BITS_MAX = 31
 _COMPRESSED_WINDOW_BYTES = 1 << 20
 # Each lane begins somewhere in a file, and decompresses the text before that place.
 _COMPRESSED_TEXT_BYTES_MAX = 2 << 30
@@ -214,9 +216,12 @@ def _decoder(path: str) -> Any:
     if path.endswith(".gz"):
         return zlib.decompressobj(zlib.MAX_WBITS | 16)
     with suppress(ImportError):  # from Python 3.14
-        return importlib.import_module("compression.zstd").ZstdDecompressor()
+        zstd = importlib.import_module("compression.zstd")
+        limit = {zstd.DecompressionParameter.window_log_max: _WINDOW_BITS_MAX}
+        return zstd.ZstdDecompressor(options=limit)
     with suppress(ImportError):
-        return importlib.import_module("zstandard").ZstdDecompressor().decompressobj()
+        create = importlib.import_module("zstandard").ZstdDecompressor
+        return create(max_window_size=1 << _WINDOW_BITS_MAX).decompressobj()
     raise ImportError(f"{path} needs a library: pip install zstandard")
 
 

@@ -2,6 +2,7 @@
 
 import json
 import sys
+import time
 from contextlib import closing
 
 import pytest
@@ -97,3 +98,33 @@ def test_only_listed_places_are_read_also_behind_links(fleet, tmp_path):
     file.symlink_to(tmp_path / "1.bin")
     assert "outside the folders" in read(fleet, "texts", stream=True)
     assert "outside the folders" in add(fleet, file.parent).stderr
+
+
+def test_an_archived_object_is_named_when_it_is_added(fleet):
+    for name, kind in [("cold", "DEEP_ARCHIVE"), ("quick", "GLACIER_IR")]:
+        fleet.s3.put_object(Bucket=BUCKET, Key=f"open/old/{name}.bin", Body=b"1", StorageClass=kind)
+    assert "archived, such as open/old/cold.bin. " in add(fleet, f"s3://{BUCKET}/open/old").stderr
+
+
+def test_renewed_keys_are_read_again(tmp_path):
+    def log_in(key):
+        (tmp_path / "keys").write_text(f"[default]\naws_access_key_id = {key}\naws_secret_access_key = made-up\n")
+
+    def refuse_old_key(request):
+        return "Credential=old" in request.path + request.headers.get("Authorization", "") and request.respond(403, b"")
+
+    with moto() as port, closing(StoreFleet(tmp_path, port)) as fleet:
+        config = fleet.config()
+        config.write_text(f'in_place = ["s3://{BUCKET}/open"]')
+        from_file = {"AWS_ACCESS_KEY_ID": "", "AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "keys")}
+        log_in("old")
+        fleet.start_coordinator("--config", config, environment=fleet.credentials | from_file)
+        fleet.worker()
+        fleet.environment = {**fleet.credentials, "XDG_CACHE_HOME": str(tmp_path / "cache")}
+        put(fleet, "open/renewed/1.bin", 1)
+        assert add(fleet, f"s3://{BUCKET}/open/renewed").returncode == 0
+        fleet.proxy.fault = refuse_old_key
+        assert add(fleet, f"s3://{BUCKET}/open/renewed").returncode != 0
+        log_in("new")
+        time.sleep(1)  # the file is read once a second
+        assert f"sum {SIZE}" in read(fleet, "renewed", stream=True)

@@ -4,12 +4,14 @@ import gzip
 import os
 import pickle
 import random
+import struct
 import sys
 from collections import Counter
 
 import numpy as np
 import pyarrow.parquet
 import pytest
+import zstandard
 
 from support.paths import MODULE
 from support.reader_data import FORMATS, write, write_language, write_tar
@@ -142,3 +144,28 @@ def test_what_would_give_wrong_rows_is_refused(tmp_path, pattern, arguments, err
     os.truncate("cut.npy", 160)
     with pytest.raises(ValueError, match=error):
         list(bonfire.Dataset(pattern, **arguments))
+
+
+def test_tokens_with_a_header_or_an_index_are_read_or_refused(tmp_path):
+    tokens = np.random.default_rng(0).integers(0, 50_000, 3_000)
+    for name, header, dtype in [("gpt", (20240520, 1), "<u2"), ("llama", (20240801, 7), "<u4")]:
+        start = struct.pack("<3i", *header, len(tokens)).ljust(1024, b"\0")
+        (tmp_path / f"{name}.bin").write_bytes(start + tokens.astype(dtype).tobytes())
+    tokens.astype("<i4").tofile("web.bin")
+    (tmp_path / "web.idx").write_bytes(b"MMIDIDX\0\0" + struct.pack("<QBQQiqqq", 1, 4, 1, 2, len(tokens), 0, 0, 1))
+    for name in ["gpt.bin", "llama.bin", "web.bin"]:
+        rows = bonfire.Dataset(name, window=100, local=".")
+        assert np.concatenate([row["tokens"] for row in rows]).tolist() == tokens.tolist()
+    os.truncate("gpt.bin", 5_000)
+    for name, problem in [("gpt.bin", "announces"), ("web.bin", "says int32"), ("web.idx", "an index")]:
+        with pytest.raises(ValueError, match=problem):
+            bonfire.Dataset(name, window=10, dtype="uint16", local=".")
+
+
+def test_zstd_with_a_long_window_is_read(tmp_path):
+    settings = zstandard.ZstdCompressionParameters(window_log=31)
+    packer = zstandard.ZstdCompressor(compression_params=settings).compressobj()
+    packed = packer.compress(b'{"n": 1}\n' * 1_000) + packer.flush()
+    assert zstandard.get_frame_parameters(packed).window_size == 1 << 31
+    (tmp_path / "a.jsonl.zst").write_bytes(packed)
+    assert len(bonfire.Dataset("*.zst", rows="jsonl", local=".")) == 1_000

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) struct Prefix {
     store: Arc<dyn Store>,
+    archived: bucket::ArchivedKeys,
     name: String,
     /// What the keys have before the paths of the files: nothing, or a text that ends with a slash.
     folder: String,
@@ -31,7 +32,12 @@ impl Prefix {
         let name = password::shown(address).trim_end_matches('/').to_owned();
         let refused =
             |e: BucketError| Error::invalid(format!("{name}: {}", e.problem)).hint(e.hint);
-        let Bucket { store, path, .. } = bucket::open(address).await.map_err(refused)?;
+        let Bucket {
+            store,
+            path,
+            archived,
+            ..
+        } = bucket::open(address).await.map_err(refused)?;
         let key = Key::parse(&path).map_err(|e| Error::invalid(format!("{name}: {e}")))?;
         // If access is refused, listing the prefix says so. An empty object may be the mark of a folder.
         let is_file = !path.is_empty()
@@ -47,6 +53,7 @@ impl Prefix {
         };
         Ok(Prefix {
             store,
+            archived,
             name,
             folder,
             only,
@@ -146,7 +153,14 @@ impl Source for Prefix {
         }
         empty.retain(|file| !folders.contains(&file.path));
         empty.into_iter().try_for_each(add)?;
-        Ok(Vec::new())
+        let archived = self.archived.take().join(", ");
+        if archived.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(vec![format!(
+            "some objects are archived, such as {}. Unless they are restored, as with aws s3api restore-object, a trial fails when it reads one",
+            archived.escape_debug()
+        )])
     }
 
     fn find(&self, path: &str) -> Result<Option<Listed>, DataError> {

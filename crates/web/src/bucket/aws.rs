@@ -1,5 +1,6 @@
 //! Finds the settings for S3, and the credentials in the order of the AWS tools.
 
+mod key_file;
 mod profile;
 mod temporary;
 
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 
+use self::key_file::ProfileKeys;
 use self::profile::Profile;
 use self::temporary::{Container, Program};
 use super::renewal::Renewed;
@@ -30,6 +32,7 @@ const OTHER_CREDENTIALS: [Key; 5] = [
 enum Credentials {
     /// Keys or a web identity. Without settings, the role of the machine.
     Settings(Vec<(Key, String)>),
+    Profile(ProfileKeys),
     Program(Program),
     Container(Container),
 }
@@ -59,14 +62,21 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
             let settings = settings.into_iter();
             settings.fold(builder, |b, (key, value)| b.with_config(key, value))
         }
+        Credentials::Profile(keys) => builder.with_credentials(Arc::new(keys)),
         Credentials::Program(source) => builder.with_credentials(Arc::new(Renewed::new(source))),
         Credentials::Container(source) => builder.with_credentials(Arc::new(Renewed::new(source))),
     };
     check(&builder)?;
-    let store = builder.with_http_connector(Requests::new(&trust)?).build();
+    let requests = Requests::new(&trust)?;
+    let archived = requests.archived.clone();
+    let store = builder.with_http_connector(requests).build();
     let store = store.map_err(|e| BucketError::invalid_settings(&e, HINT))?;
     if is_public {
-        return Ok(Bucket::new(store).without_signer("AWS_SKIP_SIGNATURE is set"));
+        return Ok(Bucket {
+            archived,
+            ..Bucket::new(store)
+        }
+        .without_signer("AWS_SKIP_SIGNATURE is set"));
     }
     let found = store.credentials().get_credential().await;
     found.map_err(|error| {
@@ -76,7 +86,10 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
             BucketError::no_credentials(&error, HINT)
         }
     })?;
-    let bucket = Bucket::new(store);
+    let bucket = Bucket {
+        archived,
+        ..Bucket::new(store)
+    };
     Ok(match variable("AWS_SERVER_SIDE_ENCRYPTION") {
         Some(_) => bucket.without_signer("they would ignore AWS_SERVER_SIDE_ENCRYPTION"),
         None => bucket,
@@ -146,7 +159,10 @@ fn find_credentials(profile: &Profile, trust: &Trust) -> Result<Credentials, Buc
         let found = KEYS.into_iter().filter_map(value);
         let found: Vec<_> = found.filter(|(_, value)| !value.is_empty()).collect();
         let has_id = found.iter().any(|(key, _)| *key == Key::AccessKeyId);
-        has_id.then(|| keys(found, &format!("the profile {}", profile.name)))
+        has_id.then(|| {
+            let fixed = keys(found, &format!("the profile {}", profile.name))?;
+            Ok(ProfileKeys::new(profile).map_or(fixed, Credentials::Profile))
+        })
     };
     if has("sso_session") || has("sso_start_url") {
         aws()

@@ -36,6 +36,7 @@ pub(super) struct Requests {
     metadata: Client,
     /// Silence before the first answer means a wrong address. Later, it means an outage.
     has_answered: Arc<AtomicBool>,
+    pub archived: super::ArchivedKeys,
 }
 
 impl Requests {
@@ -49,6 +50,7 @@ impl Requests {
             uploads: crate::build(builder()?.read_timeout(UPLOAD_TIMEOUT))?,
             metadata: crate::build(metadata.timeout(METADATA_TIMEOUT))?,
             has_answered: Arc::default(),
+            archived: super::ArchivedKeys::default(),
         })
     }
 
@@ -123,6 +125,13 @@ impl HttpService for Requests {
                 is_permanent: true,
             };
             return Err(HttpError::new(HttpErrorKind::Unknown, problem));
+        }
+        if response.status().is_success() && url.contains("list-type=2") {
+            let (head, body) = response.into_parts();
+            let listing = body.bytes().await?;
+            self.archived
+                .add_listing(&String::from_utf8_lossy(&listing));
+            return Ok(HttpResponse::from_parts(head, listing.into()));
         }
         Ok(response)
     }
