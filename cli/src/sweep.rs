@@ -19,6 +19,7 @@ pub mod run;
 pub mod sim;
 pub mod spec;
 pub mod suggest;
+mod survey;
 pub mod unfinished;
 pub mod validate;
 

@@ -1,13 +1,15 @@
 //! `init`: creates a spec for a command, a sweep of W&B, a table or a folder of images, or an example that is included in the binary.
 
 mod cargo;
-mod checkpoints;
+
 mod command;
 mod copy;
-mod metrics;
+mod objective;
+mod observe;
 mod options;
 mod page;
-mod survey;
+mod parameters;
+mod resume;
 mod views;
 mod wandb;
 

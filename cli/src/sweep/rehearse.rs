@@ -1,5 +1,6 @@
 //! `validate --rehearse`: runs a trial in a temporary fleet, kills its worker after a checkpoint, and continues on a new worker.
 
+mod evidence;
 mod scratch;
 mod verdict;
 
@@ -8,6 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use bonfire_client::logs::LogReader;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::submit;
 use bonfire_client::{Error, documents, text};
@@ -18,9 +20,11 @@ use bonfire_domain::view::{SweepStatus, TrialStatus};
 use bonfire_proto::wire::ControlTrial;
 use serde_json::json;
 
+use self::evidence::Start;
 pub use self::scratch::Scratch;
-use self::verdict::{Start, judge};
+use self::verdict::judge;
 use super::spec;
+use super::survey::checkpoints;
 use crate::args::Global;
 use crate::connect::signals::Signals;
 use crate::connect::{IfMissing, Link};
@@ -99,6 +103,13 @@ pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> O
         () = signals.next() => return Err(Error::failed("interrupted")),
     };
     warnings.iter().for_each(|warning| warn(&warning.text));
+    let doubts = [
+        evidence::doubtful_objective(&file.spec, &first),
+        other
+            .as_ref()
+            .and_then(|other| evidence::unseen_effects(&first, other)),
+    ];
+    doubts.iter().flatten().for_each(|doubt| warn(doubt));
     let checks = judge(
         &file.spec,
         &first,
@@ -116,6 +127,7 @@ pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> O
                     .map_or("skipped", |passed| if passed { "ok" } else { "FAILED" });
                 let remedy = check
                     .remedy
+                    .as_ref()
                     .map(|remedy| format!("         next: {remedy}\n"))
                     .unwrap_or_default();
                 format!(
@@ -343,10 +355,25 @@ impl Stage<'_> {
                 break;
             }
         }
+        notes()
+            .lines()
+            .skip(old_notes)
+            .skip_while(|line| !line.starts_with(r#"{"folder""#))
+            .for_each(|line| start.survey.add_note(line));
+        if number == 0 && killed.is_none() {
+            start.written = checkpoints::candidates(&start.survey, true);
+        }
+        for line in LogReader::default()
+            .all(fleet, &name)
+            .await
+            .unwrap_or_default()
+        {
+            start.survey.add_line(line.text.as_bytes());
+        }
         let new: Vec<_> = notes()
             .lines()
             .skip(old_notes)
-            .filter_map(|line| serde_json::from_str::<verdict::OptimizerStepNote>(line).ok())
+            .filter_map(|line| serde_json::from_str::<evidence::OptimizerStepNote>(line).ok())
             .collect();
         start.notes = new.into_iter().skip_while(|note| !note.is_first).collect();
         Ok(start)

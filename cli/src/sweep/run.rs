@@ -340,16 +340,14 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     if let Some(space) = bonfire_client::sweep::space::describe(document) {
         print(&format!("\nspace: {space}"));
     }
-    if let Some(lost) = not_kept(document) {
-        print(&format!("\n{lost}"));
-    }
-    if let Some(hint) = unfinished::hint(document, flags) {
-        print(&format!("\n{hint}"));
-    }
-    if let Some(hint) = optimism(&front.link, document).await {
-        print(&format!("\n{hint}"));
-    }
-    if let Some(hint) = idle_gpus(&front.link, name).await {
+    let hints = [
+        not_kept(document),
+        super::logs::replaced_checkpoints(&front.link.fleet, document).await,
+        unfinished::hint(document, flags),
+        optimism(&front.link, document).await,
+        idle_gpus(&front.link, name).await,
+    ];
+    for hint in hints.into_iter().flatten() {
         print(&format!("\n{hint}"));
     }
     let mut commands = Vec::new();

@@ -1,5 +1,6 @@
 //! The `trial artifact` commands: files of a trial.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use bonfire_client::sweep::own;
@@ -7,6 +8,7 @@ use bonfire_client::{Error, cannot_write, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::cluster::{check_artifact_name, list_names};
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::outputs::{Links, follow_links, link_target};
 use bonfire_domain::view::{ArtifactDocument, SweepDocument, TrialDocument, TrialStatus};
 use bonfire_proto::wire::AddArtifact;
 use bonfire_store::AtomicFile;
@@ -81,7 +83,20 @@ fn digest_of(file: &Path) -> Result<BlobRef, Error> {
 
 async fn list(global: &Global, selector: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let artifacts = documents::trial(&link.fleet, selector).await?.artifacts;
+    let TrialDocument {
+        artifacts, links, ..
+    } = documents::trial(&link.fleet, selector).await?;
+    if !links.is_empty() {
+        note(&format!(
+            "links: {}",
+            list_names(
+                &links
+                    .iter()
+                    .map(|(name, target)| format!("{name} -> {target}"))
+                    .collect::<Vec<_>>()
+            )
+        ));
+    }
     print_result(&artifacts, || {
         if artifacts.is_empty() {
             "no artifacts".to_owned()
@@ -130,6 +145,10 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
     let last = name.rsplit('/').next().unwrap_or(name);
     let to = args.file.clone().unwrap_or_else(|| last.into());
     let file = to.display().to_string();
+    // A link that is asked for by its name gives its target.
+    let followed =
+        follow_links(&document.links, name).filter(|_| artifacts.iter().all(|a| a.name != name));
+    let name = followed.as_deref().unwrap_or(name);
     if let Some(artifact) = artifacts.iter().find(|a| a.name == name) {
         warn_if_earlier(artifact);
         download(&link, artifact, &to).await?;
@@ -157,6 +176,7 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
         warn_if_earlier(artifact);
         download_below(&link, artifact, &to, path).await?;
     }
+    make_links(&document.links, artifacts, name, &to)?;
     let bytes: u64 = found.iter().map(|(_, artifact)| artifact.bytes).sum();
     let files: Vec<&str> = found.iter().map(|(path, _)| *path).collect();
     let document = json!({ "name": name, "bytes": bytes, "file": file, "files": files });
@@ -174,7 +194,10 @@ async fn get_all(link: &Link, sweep: &SweepDocument, args: &GetFile) -> Outcome 
     let mut transfer = link.reporter.transfer("fetching outputs", "trials");
     for (done, row) in (1..).zip(&sweep.trials) {
         let TrialDocument {
-            row, mut artifacts, ..
+            row,
+            mut artifacts,
+            links,
+            ..
         } = documents::trial(&link.fleet, &row.trial).await?;
         artifacts.retain(|one| one.name == name || below(name, &one.name).is_some());
         for artifact in &artifacts {
@@ -188,6 +211,11 @@ async fn get_all(link: &Link, sweep: &SweepDocument, args: &GetFile) -> Outcome 
             files.push(format!("{}/{}", row.number, artifact.name));
             bytes += artifact.bytes;
         }
+        let wanted = links
+            .into_iter()
+            .filter(|(link, _)| below(name, link).is_some())
+            .collect();
+        make_links(&wanted, &artifacts, "", &to.join(row.number.to_string()))?;
         if artifacts.is_empty() || row.state != TrialStatus::Completed || !row.not_kept.is_empty() {
             incomplete.push(row.trial);
         }
@@ -220,6 +248,60 @@ async fn get_all(link: &Link, sweep: &SweepDocument, args: &GetFile) -> Outcome 
             text::count(files.len() as u64, "file")
         )
     })
+}
+
+/// Makes the links below `folder` that stay within that folder, and names the others. Must be called after the downloads, so that no
+/// download goes through a link.
+fn make_links(
+    links: &Links,
+    artifacts: &[ArtifactDocument],
+    folder: &str,
+    to: &Path,
+) -> Result<(), Error> {
+    let files: BTreeSet<&str> = artifacts.iter().map(|one| one.name.as_str()).collect();
+    let mut made = Vec::new();
+    let mut left_out = Vec::new();
+    for (name, target) in links {
+        let Some(within) = below(folder, name) else {
+            continue;
+        };
+        let path = to.join(within);
+        let shown = format!("{name} -> {target}");
+        // Below another link, `..` would lead elsewhere.
+        let is_within = check_artifact_name(within).is_ok()
+            && link_target(within, target).is_some()
+            && !within
+                .match_indices('/')
+                .any(|(end, _)| to.join(&within[..end]).is_symlink());
+        let is_taken = files.contains(name.as_str())
+            || path.symlink_metadata().is_ok_and(|old| !old.is_symlink());
+        if !is_within || is_taken {
+            left_out.push(shown);
+            continue;
+        }
+        let _ = std::fs::remove_file(&path); // the link of an earlier download
+        std::fs::create_dir_all(path.with_file_name(""))
+            .and_then(|()| std::os::unix::fs::symlink(target, &path))
+            .map_err(cannot_write(&path))?;
+        made.push((path, shown));
+    }
+    let dangling = made
+        .into_iter()
+        .filter(|(path, _)| !path.exists())
+        .map(|(_, shown)| shown)
+        .collect();
+    for (problem, names) in [
+        (
+            "are not made, because they lead out of the folder or a file has their name",
+            left_out,
+        ),
+        ("lead to no fetched file", dangling),
+    ] {
+        if !names.is_empty() {
+            warn_always(&format!("these links {problem}: {}", list_names(&names)));
+        }
+    }
+    Ok(())
 }
 
 async fn download_below(

@@ -118,6 +118,16 @@ const KNOWN: &[Ability] = &[
         lack: "fill parameters into checkpoint.files or keep: upgrade them, or use {trial}",
     },
     Ability {
+        name: "python-spelling",
+        is_needed: |spec| {
+            spec.program
+                .iter()
+                .flat_map(|one| &one.command)
+                .any(|word| word.contains("|python}"))
+        },
+        lack: "fill in {NAME|python}: upgrade them",
+    },
+    Ability {
         name: "inputs",
         is_needed: |spec| {
             spec.step.hands_over || (spec.program.is_some() && !spec.step.inputs.is_empty())

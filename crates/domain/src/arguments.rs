@@ -22,7 +22,7 @@ pub fn command_of(
     inputs: Option<&Path>,
 ) -> Vec<String> {
     let names = parameter_names(spec);
-    let mut values = spelled(program, parameters);
+    let mut values = parameters.clone();
     let provided = [
         (SEED, Some(spec.program_seed(parameters))),
         (EPOCHS, Some(Value::Int(spec.train.epochs.into()))),
@@ -61,22 +61,12 @@ pub fn name_folders(program: &mut Program, label: &str, parameters: &Assignment)
         return;
     }
     program.name_trial(label);
-    for (name, value) in spelled(program, parameters) {
+    for (name, value) in parameters {
+        let text = text_of(program, value);
         for pattern in program.patterns_mut() {
-            *pattern = pattern.replace(&format!("{{{name}}}"), &text_of(&value));
+            *pattern = pattern.replace(&format!("{{{name}}}"), &text);
         }
     }
-}
-
-fn spelled(program: &Program, parameters: &Assignment) -> Assignment {
-    let mut values = parameters.clone();
-    for value in values
-        .values_mut()
-        .filter(|value| program.dots_exponents && !matches!(value, Value::Text(_) | Value::Bool(_)))
-    {
-        *value = Value::Text(json_for_yaml(&value_json(value)));
-    }
-    values
 }
 
 /// `names`: all parameters of the search. `values`: those that this trial has, and the other placeholders.
@@ -84,18 +74,22 @@ fn fill_all(program: &Program, names: &BTreeSet<&str>, values: &Assignment) -> V
     let mut others = names.clone();
     for argument in &program.command {
         for piece in pieces(argument, |name| names.contains(name)) {
-            if let Piece::Parameter(name) | Piece::Flag { name, .. } = piece {
+            if let Piece::Parameter(name) | Piece::Python(name) | Piece::Flag { name, .. } = piece {
                 others.remove(name);
             }
         }
     }
     let fill = |argument: &String| match prefix_of_all(argument) {
         Some(prefix) => {
-            let pair =
-                |name: &&str| Some(format!("{prefix}{name}={}", text_of(values.get(*name)?)));
+            let pair = |name: &&str| {
+                Some(format!(
+                    "{prefix}{name}={}",
+                    text_of(program, values.get(*name)?)
+                ))
+            };
             Some(others.iter().filter_map(pair).collect())
         }
-        None => fill(argument, names, values).map(|argument| vec![argument]),
+        None => fill(program, argument, names, values).map(|argument| vec![argument]),
     };
     let items = program.items().into_iter();
     let items = items.filter_map(|item| {
@@ -108,13 +102,19 @@ fn fill_all(program: &Program, names: &BTreeSet<&str>, values: &Assignment) -> V
 }
 
 /// `None` if the argument is left out: a value is missing, or it is only a flag that is off.
-fn fill(argument: &str, names: &BTreeSet<&str>, values: &Assignment) -> Option<String> {
+fn fill(
+    program: &Program,
+    argument: &str,
+    names: &BTreeSet<&str>,
+    values: &Assignment,
+) -> Option<String> {
     let mut text = String::new();
     let mut has_flag = false;
     for piece in pieces(argument, |name| names.contains(name)) {
         match piece {
             Piece::Text(part) => text.push_str(part),
-            Piece::Parameter(name) => text.push_str(&text_of(values.get(name)?)),
+            Piece::Parameter(name) => text.push_str(&text_of(program, values.get(name)?)),
+            Piece::Python(name) => text.push_str(&python_text(&value_json(values.get(name)?))),
             Piece::Flag { name, on, off } => {
                 has_flag = true;
                 text.push_str(match values.get(name) {
@@ -153,10 +153,54 @@ pub fn json_for_yaml(value: &serde_json::Value) -> String {
     }
 }
 
-fn text_of(value: &Value) -> String {
+fn text_of(program: &Program, value: &Value) -> String {
     match value {
         Value::Text(text) => text.clone(),
+        value if program.dots_exponents => json_for_yaml(&value_json(value)),
         value => value_json(value).to_string(),
+    }
+}
+
+/// A value as Python's `str` spells it.
+pub fn python_text(value: &serde_json::Value) -> String {
+    use serde_json::Value::{Array, Bool, Null, String as Text};
+    let item = |item: &serde_json::Value| match item {
+        Text(text) => {
+            let quote = if text.contains('\'') && !text.contains('"') {
+                '"'
+            } else {
+                '\''
+            };
+            let escaped = text
+                .replace('\\', r"\\")
+                .replace('\n', r"\n")
+                .replace('\t', r"\t")
+                .replace(quote, &format!(r"\{quote}"));
+            format!("{quote}{escaped}{quote}")
+        }
+        other => python_text(other),
+    };
+    match value {
+        Null => "None".to_owned(),
+        Bool(true) => "True".to_owned(),
+        Bool(false) => "False".to_owned(),
+        Text(text) => text.clone(),
+        Array(items) => format!(
+            "[{}]",
+            items.iter().map(item).collect::<Vec<_>>().join(", ")
+        ),
+        // Rust changes to an exponent at the same sizes, but Python gives the exponent a sign and two digits.
+        real if real.is_f64() => {
+            let text = format!("{:?}", real.as_f64().unwrap_or_default());
+            match text.split_once('e') {
+                Some((digits, exponent)) => format!(
+                    "{digits}e{:+03}",
+                    exponent.parse::<i32>().unwrap_or_default()
+                ),
+                None => text,
+            }
+        }
+        other => other.to_string(),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::Digest;
 use crate::checkpoint::Checkpoint;
 use crate::cluster::{Input, TrialFiles, check_artifact_name, list_names};
 use crate::dataset::BlobRef;
-use crate::outputs::FileManifest;
+use crate::outputs::{FILES_MAX, FileManifest, Links, follow_links};
 
 /// The response to `POST /v1/inputs`: the content of the folder by path.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -85,11 +85,12 @@ fn is_within(path: &str, folder: &str) -> bool {
 
 fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)> {
     let mut files = BTreeMap::new();
+    let mut links = Links::new();
     for set in &trial.outputs {
         files.extend(
             set.entries
                 .iter()
-                .map(|(name, blob)| (name.as_str(), Content::Spans(vec![(*blob, 0..blob.bytes)]))),
+                .map(|(name, blob)| (name.clone(), Content::Spans(vec![(*blob, 0..blob.bytes)]))),
         );
         let Some(manifest) = set
             .packed
@@ -98,6 +99,7 @@ fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)>
         else {
             continue;
         };
+        links.extend(manifest.links.clone());
         let chunks: BTreeMap<Digest, BlobRef> = manifest
             .chunks
             .iter()
@@ -111,7 +113,7 @@ fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)>
         {
             let spans = manifest.spans(file.offset, file.content.bytes).into_iter();
             files.insert(
-                &file.name,
+                file.name.clone(),
                 Content::Spans(
                     spans
                         .map(|(chunk, range)| (chunks[&chunk], range))
@@ -120,20 +122,47 @@ fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)>
             );
         }
     }
-    files.extend(
-        trial
-            .checkpoint
-            .clone()
-            .map(|checkpoint| ("checkpoint", Content::Checkpoint(Box::new(checkpoint)))),
-    );
+    add_linked(&mut files, &links);
+    files.extend(trial.checkpoint.clone().map(|checkpoint| {
+        (
+            "checkpoint".to_owned(),
+            Content::Checkpoint(Box::new(checkpoint)),
+        )
+    }));
     // A program that writes a file with this name expects its own file in the next step.
     if let Some(json) = &trial.parameters {
         files
-            .entry("parameters.json")
+            .entry("parameters.json".to_owned())
             .or_insert_with(|| Content::Text(format!("{json}\n")));
     }
     files
         .into_iter()
         .map(|(name, content)| (format!("{}{name}", trial.prefix), content))
         .collect()
+}
+
+/// Gives each link a copy of its target, since an input may name the link alone.
+fn add_linked(files: &mut BTreeMap<String, Content>, links: &Links) {
+    // The deepest links come first, so that a link to a folder also has the links in that folder.
+    let mut names: Vec<_> = links
+        .keys()
+        .filter(|name| check_artifact_name(name).is_ok())
+        .collect();
+    names.sort_by_key(|name| std::cmp::Reverse(name.matches('/').count()));
+    let files_max = files.len() + FILES_MAX;
+    for name in names {
+        let Some(target) = follow_links(links, name)
+            .filter(|target| !is_within(name, target) && files.len() < files_max)
+        else {
+            continue;
+        };
+        // In the order of names, `0` follows `/`.
+        let below = files
+            .range(target.clone()..format!("{target}0"))
+            .filter(|(path, _)| is_within(path, &target));
+        let copies: Vec<_> = below
+            .map(|(path, content)| (format!("{name}{}", &path[target.len()..]), content.clone()))
+            .collect();
+        files.extend(copies);
+    }
 }

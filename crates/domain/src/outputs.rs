@@ -3,12 +3,14 @@
 //! A worker asks for the [`OutputPolicy`], uploads what they allow, and sends a [`Delivery`]. These are calls and not events, because a worker
 //! must know the answer before it deletes a file, and because it may make them long after the attempt (decision 0044).
 
+mod links;
 mod manifest;
 
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::links::{Links, follow_links, link_target};
 pub use self::manifest::{FileManifest, ManifestFile, Span};
 use crate::dataset::BlobRef;
 use crate::id::AttemptId;
@@ -19,6 +21,9 @@ pub const NAMED_BYTES_MAX: u64 = 2 << 40;
 /// The default for the time after which a worker deletes outputs that the fleet has not stored.
 pub const KEEP_SECONDS: u64 = 30 * 24 * 3_600;
 
+/// The end of the line in a trial's log that counts the replaced checkpoints. `run` repeats that line.
+pub const REPLACED_NOTE: &str =
+    "deleted; to keep more, raise checkpoint.keep.last, or name the files in keep";
 /// The endings of files with weights.
 #[rustfmt::skip]
 pub const WEIGHTS: &[&str] = &[

@@ -35,6 +35,7 @@ pub const GPU_IN_PERCENT: &str = "resources.gpu between quarters";
 const RUNS_ONCE: &str = "a job without retries";
 const DEFAULT_TIME: &str = "the fleet's default of limits.time";
 const IDLE_LIMIT: &str = "the fleet's limit for idle interactive jobs";
+pub const PROJECT_FOLDER: &str = "the folder of the project";
 pub const SEEN_BY_CLIENT: &str = "the hashes and limits of a job in place";
 /// Version 0.4.0 knows more settings than it names. It always names this one, and earlier versions never do.
 const NAMED_SINCE_0_4: &str = "parameter_file";
@@ -178,6 +179,11 @@ const KNOWN: &[Setting] = &[
         name: IDLE_LIMIT,
         since: Release::V0_5,
         is_used: |spec| program_has(spec, |program| program.idle_limit.is_some()),
+    },
+    Setting {
+        name: PROJECT_FOLDER,
+        since: Release::V0_5,
+        is_used: |spec| program_has(spec, |program| program.project_folder.is_some()),
     },
     Setting {
         name: STEPS,

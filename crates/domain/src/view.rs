@@ -40,7 +40,7 @@ use crate::origin::Origin;
 use crate::spec::{Objective, TrialValue};
 
 pub use crate::spec::{parameters_json, value_from_json, value_json};
-pub use artifacts::{ArtifactDocument, artifacts_of};
+pub use artifacts::{ArtifactDocument, artifacts_of, links_of};
 pub use attempts::AttemptDocument;
 pub use confirmation::{CandidateDocument, ConfirmationDocument};
 pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};

@@ -1,6 +1,6 @@
-"""For `bonfire init -- COMMAND`: notes the options, metrics and files of a script.
+"""For `bonfire init -- COMMAND` and the rehearsal: notes the options, metrics and files of a script.
 
-`cli/src/sweep/init/survey.rs` reads the notes. All guesses are made beside that file.
+`cli/src/sweep/survey.rs` reads the notes. All guesses are made beside that file.
 """
 
 from __future__ import annotations
@@ -10,17 +10,24 @@ import os
 import re
 import shutil
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
+import bonfire_training
 import bonfire_wandb
 from bonfire_imports import after_import, around
 
-_FOLDER = os.environ["BONFIRE_SURVEY"]
-_WORK = os.path.join(_FOLDER, "work", "")
+_IS_INIT = "BONFIRE_SURVEY" in os.environ
+_FOLDER = os.environ["BONFIRE_SURVEY" if _IS_INIT else "BONFIRE_REHEARSAL"]
+_ATTEMPT = _FOLDER if _IS_INIT else os.path.dirname(os.environ.get("BONFIRE_METRICS", ""))
+_WORK = os.path.join(os.path.realpath(os.path.join(_ATTEMPT, "work")), "")
 _DEPTH_MAX, _SETTINGS_MAX = 4, 2000
 _steps, _has_written = 0, False
+_output_bytes = _sampled_steps = 0
+_optimizer: Any = None
+_PID = os.getpid()
 _known: set[tuple[str, str]] = set()
 
 
@@ -45,20 +52,31 @@ def _before(module: str, name: str, observe: Callable[..., object]) -> None:
 
 
 def _write(file: Any, is_weights: bool = False, is_emptied: bool = True, source: Any = None) -> None:
-    global _has_written
+    global _has_written, _sampled_steps
     path = os.path.abspath(os.fsdecode(file if isinstance(file, (str, bytes, os.PathLike)) else file.name))
-    if path == f"{_FOLDER}/notes":
+    if "/__pycache__/" in path or (path.startswith(f"{_FOLDER}/") and not path.startswith(_WORK)):
         return
     # Large files are links to read-only views.
-    if not source and path.startswith(_WORK) and os.path.islink(path):
+    if _IS_INIT and not source and path.startswith(_WORK) and os.path.islink(path):
         original = os.path.realpath(path)
         if not original.startswith(_WORK) and os.path.isfile(original):
             os.unlink(path)
             if not is_emptied:
                 shutil.copyfile(original, path)
     _has_written = True
+    # A forked child must not touch a GPU.
+    if _sampled_steps < _steps and os.getpid() == _PID:
+        _sampled_steps = _steps
+        _tell(samples=[_steps, bonfire_training.samples(_optimizer)])
     source = source and os.path.abspath(os.fsdecode(source)).replace(_WORK, "", 1)
-    _tell(write={"path": path.replace(_WORK, "", 1), "steps": _steps, "is_weights": is_weights, "source": source})
+    _tell(
+        write={
+            "path": path.replace(_WORK, "", 1),
+            "steps": _steps,
+            "is_weights": is_weights,
+            "source": source,
+        }
+    )
 
 
 def _on_audit(event: str, arguments: tuple[Any, ...]) -> None:
@@ -92,14 +110,68 @@ def _parse(parse: Any, parser: Any, *arguments: Any, **options: Any) -> Any:
     with suppress(Exception):
         if not any(action.dest == "training_script" for action in parser._actions):
             values = dict(_flat(parsed[0]))
+            # Such an argument takes all options that follow it.
+            is_early = any(action.nargs in ("...", "A...") for action in parser._actions)
             for action in (one for one in parser._actions if one.option_strings and one.dest in values):
                 flags = sorted(action.option_strings, key=lambda flag: not flag.startswith("--"))
-                _option(action.dest, values[action.dest], "switch" if action.nargs == 0 else "option", flags)
+                way = "switch" if action.nargs == 0 else "option"
+                _option(
+                    action.dest,
+                    values[action.dest],
+                    way,
+                    flags,
+                    help=str(action.help or ""),
+                    is_early=is_early,
+                )
     return parsed
 
 
-def _option(name: str, value: Any, way: str, flags: list[str]) -> None:
-    _tell(setting={"name": name, "value": value[:200] if isinstance(value, str) else value, "way": way, "flags": flags})
+def _parse_click(parse: Any, command: Any, context: Any, *arguments: Any) -> Any:
+    rest = parse(command, context, *arguments)
+    with suppress(Exception):
+        values = dict(_flat(context.params))
+        for one in (one for one in command.params if one.name in values and one.opts[0].startswith("-")):
+            flags = sorted(one.opts, key=lambda flag: not flag.startswith("--"))
+            _option(
+                one.name,
+                values[one.name],
+                "switch" if one.is_flag else "option",
+                flags,
+                help=one.help or "",
+            )
+    return rest
+
+
+def _parse_absl(parse: Any, flags: Any, *arguments: Any, **options: Any) -> Any:
+    rest = parse(flags, *arguments, **options)
+    with suppress(Exception):
+        _options(
+            {flag.name: flag.value for flag in flags.get_key_flags_for_module("__main__")},
+            "_",
+        )
+    return rest
+
+
+def _parse_tyro(parse: Any, *arguments: Any, **options: Any) -> Any:
+    parsed = parse(*arguments, **options)
+    with suppress(Exception):
+        _options(parsed, "-")
+    return parsed
+
+
+def _options(holder: Any, separator: str) -> None:
+    for name, value in _flat(holder):
+        _option(
+            name,
+            value,
+            "switch" if isinstance(value, bool) else "option",
+            ["--" + name.replace("_", separator)],
+        )
+
+
+def _option(name: str, value: Any, way: str, flags: list[str], **more: object) -> None:
+    value = value[:200] if isinstance(value, str) else value
+    _tell(setting={"name": name, "value": value, "way": way, "flags": flags, **more})
 
 
 def _find_assignments() -> None:
@@ -113,19 +185,32 @@ def _find_assignments() -> None:
         holders += [one for name, one in {**own, **frame.f_locals}.items() if re.search("args|cfg|conf|param", name)]
         for holder in holders:
             with suppress(Exception):
-                best = max(best, dict(_flat(holder)), key=lambda found: (len(given.keys() & found), len(found)))
+                best = max(
+                    best,
+                    dict(_flat(holder)),
+                    key=lambda found: (len(given.keys() & found), len(found)),
+                )
         frame = frame.f_back
     if 2 * len(given.keys() & best) > len(given):
         for name, value in best.items():
             _option(name, value, "found", [max(given.values()) + name])
 
 
-def _step(rate: Callable[[], Any]) -> None:
-    global _steps, _has_written
-    _steps += 1
+def _step(optimizer: Any, *_: object) -> None:
+    global _steps, _has_written, _optimizer, _output_bytes
+    with suppress(OSError):
+        if (size := os.stat(f"{_FOLDER}/output").st_size) > _output_bytes:
+            _output_bytes = size
+            _tell(step_after=size)
+    _steps, _optimizer = _steps + 1, optimizer
     if _steps == 1:
-        with suppress(Exception):
-            _tell(rate=float(f"{float(rate()):.6g}"))
+        has_state = bool(getattr(optimizer, "state", None))
+        _tell(
+            first_step={
+                "used": bonfire_training.used(optimizer),
+                "has_state": has_state,
+            }
+        )
         with suppress(Exception):
             _find_assignments()
         cuda = sys.modules.get("torch.cuda")
@@ -134,14 +219,19 @@ def _step(rate: Callable[[], Any]) -> None:
     if _has_written:
         _has_written = False
         _tell(steps=_steps)
+    # Here, a kill cuts no checkpoint short.
+    if os.path.exists(f"{_FOLDER}/halt"):
+        _tell(halted=True)
+        time.sleep(60)
 
 
 def _adapt_optimizers(module: Any) -> None:
     hide = getattr(sys.modules["torch"], "_disable_dynamo", lambda function: function)
-    module.register_optimizer_step_pre_hook(hide(lambda optimizer, *_: _step(lambda: optimizer.defaults["lr"])))
+    module.register_optimizer_step_pre_hook(hide(_step))
 
 
 def _log(channel: str, values: Mapping[str, Any]) -> None:
+    values = {name: one.item() if getattr(one, "shape", ()) == (1,) else one for name, one in values.items()}
     for name, value in bonfire_wandb.numbers(values):
         _tell(value=[channel, name, f"{value:.6g}", _steps])
 
@@ -176,10 +266,14 @@ after_import("torch.optim.optimizer", _adapt_optimizers)
 _before(
     "keras.src.callbacks.callback_list",
     "CallbackList.on_train_batch_begin",
-    lambda callbacks, *_, **__: _step(lambda: callbacks.model.optimizer.get_config()["learning_rate"]),
+    lambda callbacks, *_, **__: _step(callbacks.model.optimizer),
 )
 _before("torch.serialization", "save", lambda obj, f, *_, **__: _write(f, True))
-_before("safetensors", "serialize_file", lambda tensor_dict, filename, *_, **__: _write(filename, True))
+_before(
+    "safetensors",
+    "serialize_file",
+    lambda tensor_dict, filename, *_, **__: _write(filename, True),
+)
 _before(
     "h5py",
     "File.__init__",
@@ -195,7 +289,8 @@ for _writer in ("torch.utils.tensorboard.writer", "tensorboardX.writer"):
         _writer,
         "SummaryWriter.add_scalars",
         lambda _, main_tag, tag_scalar_dict, *__, **___: _log(
-            "tensorboard", {f"{main_tag}/{tag}": value for tag, value in tag_scalar_dict.items()}
+            "tensorboard",
+            {f"{main_tag}/{tag}": value for tag, value in tag_scalar_dict.items()},
         ),
     )
 _before(
@@ -210,11 +305,19 @@ _before(
 )
 _before("bonfire", "log", lambda **values: _log("bonfire", values))
 _before("bonfire", "save", lambda *_, **__: _tell(own_save=_steps))
-_before("hydra.core.utils", "run_job", lambda *_, config, **__: _settings("assignment", config))
+_before(
+    "hydra.core.utils",
+    "run_job",
+    lambda *_, config, **__: _settings("assignment", config),
+)
 bonfire_wandb.on_log(lambda values, _: _log("wandb", values))
 bonfire_wandb.on_read(lambda settings: _settings("wandb", settings))
 around("argparse", "ArgumentParser.parse_known_args", _parse)
+around("click.core", "Command.parse_args", _parse_click)
+around("absl.flags._flagvalues", "FlagValues.__call__", _parse_absl)
+around("tyro", "cli", _parse_tyro)
 around("os", "_Environ.__getitem__", _read_variable)
 # PyTorch reads some of its variables only when it loads a checkpoint, or outside Python.
 after_import("torch", lambda _: _tell_variables("TORCH_"))
+_tell(folder=_WORK)
 sys.addaudithook(_on_audit)

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use bonfire_domain::arguments::json_for_yaml;
+use bonfire_domain::spec::{Piece, RESUME, pieces};
 use serde_json::Value;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, StructureStyle};
 
@@ -104,6 +105,33 @@ impl ParameterFile {
 
     pub fn has(&self, key: &str) -> bool {
         self.places.contains_key(key)
+    }
+
+    /// The new values of the keys that have `"{resume}"`, or `"{resume?A:B}"`. `resume`: the restored checkpoint.
+    pub fn resume_values(&self, resume: Option<&str>) -> BTreeMap<String, Value> {
+        let filled = |text: &str| match pieces(text.trim_matches(['"', '\'']), |_| false)[..] {
+            [Piece::Parameter(RESUME)] => Some(Value::from(resume)),
+            [
+                Piece::Flag {
+                    name: RESUME,
+                    on,
+                    off,
+                },
+            ] => {
+                let chosen = if resume.is_some() { on } else { off };
+                // As a text, `False` would be true in Python.
+                let plain = serde_json::from_str(&chosen.to_lowercase())
+                    .ok()
+                    .filter(|value| {
+                        matches!(value, Value::Bool(_) | Value::Number(_) | Value::Null)
+                    });
+                Some(plain.unwrap_or_else(|| chosen.into()))
+            }
+            _ => None,
+        };
+        self.values()
+            .filter_map(|(key, text)| Some((key.to_owned(), filled(text)?)))
+            .collect()
     }
 
     /// The text with those parameters whose keys it has.

@@ -27,6 +27,10 @@ pub fn install_module(worker_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// The module that redirects imports to a trial's copy, and the variable that gives this module the user's folder.
+pub const EDITABLE: &str = include_str!("../python/bonfire_editable.py");
+pub const PROJECT_VARIABLE: &str = "BONFIRE_PROJECT";
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -40,6 +40,9 @@ pub(super) struct CheckpointOrigin {
     pub usual_values: Option<usize>,
     /// Whether any checkpoint has an assumed value.
     pub has_assumed: bool,
+    /// The last checkpoint of each earlier training.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub finals: BTreeSet<PathBuf>,
     /// The absolute working directories of all starts so far.
     pub folders: BTreeSet<PathBuf>,
 }

@@ -87,9 +87,21 @@ pub(super) fn keep_matches(work: &Path, keep: &[String]) -> io::Result<FileFinge
                 .matched_path_or_any_parents(name, false)
                 .is_ignore()
         })?;
+        // The files behind a link to a folder may be matches too, and their copies must not go through a copy of the link.
+        if entry.path_is_symlink()
+            && roots.iter().any(|root| root.starts_with(entry.path()))
+            && entry.path().is_dir()
+        {
+            return None;
+        }
         Some((
             name.to_owned(),
-            stamp_of(&entry.metadata().ok().filter(fs::Metadata::is_file)?),
+            stamp_of(
+                &entry
+                    .metadata()
+                    .ok()
+                    .filter(|file| file.is_file() || file.is_symlink())?,
+            ),
         ))
     });
     Ok(files.collect())
@@ -126,7 +138,7 @@ fn copy_kept(
 ) -> io::Result<()> {
     let stray_files = initial_files.stray_files(folder);
     let mut result = Ok(());
-    for (name, _) in keep_matches(&folder.work, keep)?
+    for (name, fingerprint) in keep_matches(&folder.work, keep)?
         .iter()
         // A stray file exists nowhere else, while the file in the user's folder stays.
         .filter(|(name, fingerprint)| {
@@ -138,13 +150,22 @@ fn copy_kept(
         // The path may have a restored file, which may be a link into the cache.
         let _ = fs::remove_file(&copy);
         if let Err(error) = fs::create_dir_all(copy.with_file_name(""))
-            .and_then(|()| fs::copy(folder.work.join(name), &copy))
+            .and_then(|()| copy_entry(&folder.work.join(name), &copy, *fingerprint))
         {
             let _ = fs::remove_file(copy);
             result = Err(io::Error::other(format!("{}: {error}", name.display())));
         }
     }
     result
+}
+
+/// A link stays a link, unless the search has followed it and so has listed the `fingerprint` of its target.
+fn copy_entry(from: &Path, to: &Path, fingerprint: (u64, i128)) -> io::Result<()> {
+    if from.is_symlink() && stamp_of(&from.symlink_metadata()?) == fingerprint {
+        std::os::unix::fs::symlink(fs::read_link(from)?, to)
+    } else {
+        fs::copy(from, to).map(drop)
+    }
 }
 
 /// Whether the file or folder `own` has all that `restored` has, with the same bytes.

@@ -2,6 +2,7 @@
 
 pub mod checkpoint;
 pub mod lag;
+mod last_files;
 pub mod saver;
 pub mod shards;
 pub mod watch;

@@ -20,6 +20,7 @@ use std::process::Command;
 use bonfire_domain::arguments::command_of;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{PrintedMetrics, Program, Spec, Torchrun};
+use bonfire_launch::python::PROJECT_VARIABLE;
 use bonfire_launch::secrets::secrets_of;
 use bonfire_launch::variables::METRICS;
 use bonfire_launch::variables::Variables;
@@ -168,7 +169,8 @@ pub(super) fn start<'a>(
         sources,
         launch.folder.metrics.clone(),
     );
-    let saver = CheckpointSaver::new(trial, &launch.folder, shards, watched);
+    let restored = from.and(launch.variables.0.get(RESUME)).map(Path::new);
+    let saver = CheckpointSaver::new(trial, &launch.folder, shards, watched, restored);
     Ok(RunningProgram {
         trial,
         program,
@@ -229,6 +231,9 @@ impl<'a> ProgramLaunch<'a> {
         set_path(&mut variables, "BONFIRE_SAVES", &folder.saves);
         if program.image.is_none() {
             variables.add_import_path(&local.worker_dir);
+            if let Some(project) = &program.project_folder {
+                set_path(&mut variables, PROJECT_VARIABLE, project.as_ref());
+            }
         }
         Ok(ProgramLaunch {
             trial,

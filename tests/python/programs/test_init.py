@@ -11,6 +11,7 @@ import pytest
 import yaml
 
 from outcomes import grid
+from support import needs
 from support.own_checkpoints import commands_in, write_optimizer, write_spec
 from support.paths import BONFIRE
 
@@ -91,6 +92,9 @@ def test_the_spec_of_one_run_passes_the_rehearsal_and_a_wrong_one_does_not():
         ("Train Epoch: E [0/9]\tLoss: 8\nTest set: Average loss: V, Accuracy: 3/4 (75%)", "minimize"),
         ("{'loss': '9', 'epoch': 'E'}\n{'eval_loss': 'V', 'eval_runtime': '2', 'epoch': 'E'}", "minimize"),
         ("Train: E Loss: 9 (9)\nTest: [ 1/1] Time: 3 (4) Acc@1:  7 (  V)", "maximize"),
+        ("Test: [1/4] Loss 9.E (9.E) Acc@1 7 (7)\n * Acc@1 V", "maximize"),
+        ("[E]\ttrain-logloss:0.E\tvalid-logloss:V", "minimize"),
+        ("Epoch: E, Loss: 1.E, train: 0.E, val: V", "maximize"),
         ("Epoch  box_loss  Size\n E/3  9  64\nClass  Images  mAP50\n all  8  V", "maximize"),
         ("Epoch E/3\n8/8 1s 9ms/step - loss: 9 - \x1b[1mval_loss\x1b[0m: V", "minimize"),
     ],
@@ -106,12 +110,11 @@ def test_the_pattern_finds_the_values_of_the_validation(text, goal):
 def test_a_file_that_overrides_the_options_gets_the_parameters():
     write({"c.json": '{"lr": 0.5, "weight_decay": 0.2}'})
     spec, _ = init_script("""
-import argparse, json, bonfire_survey
+import argparse, json
 parser = argparse.ArgumentParser()
 for name in ["--lr", "--weight_decay"]: parser.add_argument(name, type=float, default=0.1)
 settings = vars(parser.parse_args()) | json.load(open("c.json"))
-bonfire_survey._step(lambda: settings["lr"])
-print("val_r2 0.1\\nval_r2 0.2")
+for epoch in 1, 2: print("val_r2", epoch * settings["lr"] + settings["weight_decay"])
 """)
     assert (spec["parameter_file"], spec["search"]["start"]) == ("c.json", [{"lr": 0.5, "weight_decay": 0.2}])
     assert spec["search"]["objective"]["goal"] == "maximize"
@@ -181,3 +184,110 @@ def test_a_trial_shows_its_own_command_and_a_plain_reason():
     bonfire("sweep", "retry", "last")
     commands = [json.loads(bonfire("trial", "show", f"last/{n}", "-o", "json"))["command"] for n in range(2)]
     assert commands == [["sh", "-c", script, "0"], ["echo", "loss", "1"]]
+
+
+def test_a_converted_sweep_passes_values_as_python_spells_them():
+    values = [None, True, 1e-05, 1e16, 0.1, 3.0, 7, "text", [1, 2.5e-7, "it's", None]]
+    sweep = {"program": "t.py", "method": "grid", "metric": {"name": "a"}, "parameters": {"x": {"values": values}}}
+    script = f"import bonfire, sys; print(sys.argv[1], file=open('{os.getcwd()}/got', 'a')); bonfire.log(a=1)"
+    write({"sweep.yaml": json.dumps(sweep), "t.py": script})
+    init("sweep.yaml")
+    bonfire("run", "tune.yaml", "--slots=1")
+    assert sorted(Path("got").read_text().splitlines()) == sorted(f"--x={value}" for value in values)
+
+
+@pytest.mark.parametrize(
+    ("script", "doubt"),
+    [
+        ("for n in 1, 2, 3: print(f'val_loss 0.{n} val_acc 0.{9 - n}')", "val_acc could also be"),
+        ("for n in 1, 2, 3: print(f'val_loss 0.{n} kappa 0.{9 - n}')", "kappa could also be"),
+        ("for n in 1, 2, 3: print(f'Valid [1/8] loss 0.{n}')", "only some batches"),
+        ("for n in 1, 2, 3: step(); print(f'val_loss 0.{n}'); print(f'val_loss 1.{n}')", "only a batch"),
+        ("for n in range(6): print(f'epoch {n % 3} val_loss 0.{n}')", "only one fold"),
+        ("for n in 1, 2, 3: print(f'loss 0.{n}')", "training rows"),
+        ("print('done')", "no number"),
+    ],
+)
+def test_an_objective_in_doubt_is_open_and_each_other_choice_is_valid(script, doubt):
+    spec, todo = init_script(f"from torch.optim.optimizer import step\n{script}")
+    assert doubt in todo
+    bonfire("validate", "tune.yaml")
+    for other in re.findall(r"# objective: (.*?\})  #", Path("tune.yaml").read_text()):
+        assert yaml.safe_load(other)["metric"] in spec["metrics"]
+
+
+def test_only_arguments_that_arrive_are_written():
+    script = SCRIPT.replace("args = ", 'parser.add_argument("rest", nargs="...")\nargs = ')
+    write({"data/start": "1", "train.sh": f"{sys.executable} train.py"})
+    spec, todo = init_script(script, "KEY", "1")
+    assert spec["command"][2:] == ["--learning-rate={learning_rate}", ["--resume", "{resume}"], "KEY", "1"] and not todo
+    spec, todo = init("--", "sh", "train.sh")
+    assert spec["command"] == ["sh", "train.sh"] and "parameters" not in spec["search"]
+    assert "learning rate" in todo and "no restart has continued" in todo
+
+
+def test_a_script_that_continues_by_itself_gets_no_switch_and_random_values_prove_no_parameter():
+    spec, todo = init_script("""
+import argparse, os, random
+parser = argparse.ArgumentParser()
+parser.add_argument("--lr", type=float, default=0.1)
+parser.add_argument("--no-resume", action="store_true")
+if not parser.parse_args().no_resume and os.path.exists("state"): open("state").read()
+for epoch in range(3): print("val_loss", random.random()); open("state", "w").write("0.5")
+""")
+    assert (spec["command"][2:], spec["checkpoint"]["files"]) == ([], ["state"])
+    assert "checkpoint" not in todo and "set a seed" in Path("tune.yaml").read_text()
+
+
+def test_pytorch_shows_the_weights_and_the_parameters_whatever_their_names():
+    Path("torch").rename("unused")
+    script = """
+import argparse, torch
+parser = argparse.ArgumentParser()
+for name, value in {"lr": 0.1, "momentum": 0.9, "dropout": 0.2}.items():
+    parser.add_argument(f"--{name}", type=float, default=value)
+args = parser.parse_args()
+model = torch.nn.Sequential(torch.nn.Dropout(args.dropout), torch.nn.Linear(20, 1))
+optimizer = torch.optim.Adam(model.parameters(), args.lr)
+for epoch in range(3):
+    (loss := model(torch.randn(8, 20)).square().mean()).backward(); optimizer.step()
+    print("val_loss", loss.item())
+    torch.save(torch.randn(9999), "last_checkpoint.pt")
+    with open("blob", "wb") as file: file.write(bytes(8) + model[1].weight.detach().numpy().tobytes())
+"""
+    write({"train.py": script})
+    spec, todo = init("--", needs.torch_python(), "train.py")
+    assert spec["checkpoint"]["files"][0] == "blob" and "choose" not in todo
+    assert list(spec["search"]["parameters"]) == ["lr", "dropout"]
+
+
+def test_the_remedies_of_a_rehearsal_lead_to_a_spec_that_passes():
+    script = """
+import json, os, time
+from torch.optim.optimizer import step
+settings = json.load(open("c.json"))
+assert settings["fresh"] is (settings["load"] is None)
+first = settings["load"] and open(os.path.dirname(settings["load"]) + "/config") and int(open(settings["load"]).read())
+os.makedirs(folder := f"runs/{time.time_ns()}"); open(f"{folder}/config", "w").write("settings")
+for epoch in range((first or 0) + 1, 9):
+    step(); print(f"[1/8] part {1 / epoch}"); print(f"epoch {epoch} loss {1 / epoch}")
+    open(f"{folder}/e{epoch}.pt", "w").write(str(epoch)); open("last", "w").write(f"{folder}/e{epoch}.pt")
+"""
+    write({"train.py": script, "c.json": '{"load": "{resume}", "fresh": "{resume?False:True}"}'})
+
+    def failures(metric, files):
+        metrics = {name: name + r" (\S+)" for name in ["epoch", metric]}
+        more = {
+            "metrics": metrics,
+            "checkpoint": {"files": files},
+            "search": {"objective": {"metric": metric, "goal": "minimize"}},
+        }
+        write_spec(Path(), command=[sys.executable, "train.py"], parameter_file="c.json", **more)
+        done = subprocess.run([BONFIRE, "validate", "tune.yaml", "--rehearse", "-ojson"], stdout=subprocess.PIPE)
+        return {check["name"]: check for check in json.loads(done.stdout)["checks"] if check["remedy"]}
+
+    failed = failures("part", ["last"])
+    assert "only some batches" in failed["objective"]["seen"]
+    files = json.loads(failed["checkpoint"]["remedy"].partition(" to ")[2])
+    files += re.findall(r'add "(.*?)" to checkpoint.files', failures("loss", files)["continues"]["seen"])[:1]
+    assert files == ["runs/*/e*.pt", "last", "runs/*/config"] and failures("loss", files) == {}

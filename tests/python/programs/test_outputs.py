@@ -25,8 +25,8 @@ def on_small_disk(folder, size):
 
 def test_a_job_keeps_what_it_leaves_by_hand_also_after_a_backup(ready, tmp_path):
     script = """mkdir -p out .hidden ../results; : >empty; echo a >.hidden/state; echo b >../results/model.pt
-    for n in $(seq 1100); do echo "$n" >out/$n.txt; done"""
-    no_outputs = """mkdir .cache __pycache__ env tagged; ln -s empty link
+    for n in $(seq 1100); do echo "$n" >out/$n.txt; done; ln -s empty link"""
+    no_outputs = """mkdir .cache __pycache__ env tagged
     echo x | tee .cache/a __pycache__/a env/pyvenv.cfg tagged/CACHEDIR.TAG tagged/a .netrc"""
     (by_hand := tmp_path / "parent/work").mkdir(parents=True)
     subprocess.run(["sh", "-ec", script], cwd=by_hand, check=True)

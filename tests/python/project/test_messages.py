@@ -43,6 +43,7 @@ COMMANDS_OF = {
     "crates/client/src/documents.rs": ["dataset add"],
     "crates/client/src/repair.rs": ["fleet drain"],
     "crates/client/src/sweep/": ["run"],
+    "cli/src/sweep/init/observe.rs": ["init"],
     "crates/consensus/": ["coordinator"],
     "crates/domain/src/effect.rs": ["trial tell"],
     "crates/domain/src/placement/": ["worker"],
@@ -66,7 +67,7 @@ COMMANDS_OF = {
 # What stands before a flag of another program, or is such a flag.
 FOREIGN = re.compile(
     r"mlflow server| -- python|tensorboard --|tar c? ?--|curl |kubectl |aws s|torchrun's"
-    r"|cargo build --|--features|--nodes|--gpus all|\[--|--lr=|mount --|unshare --"
+    r"|cargo build --|--features|--nodes|--gpus all|\[--|--lr=|mount --|unshare --|conda run --"
 )
 # Many commands read files, but only these have flags for it.
 READING = "(with init or dataset add: "

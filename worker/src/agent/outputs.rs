@@ -9,6 +9,7 @@ mod choose;
 mod folder;
 mod full_disk;
 mod keeper;
+mod links;
 mod list;
 mod permission;
 mod recover;
@@ -162,7 +163,8 @@ impl OutputStorage {
                 error.and_then(|error| last_full_disk.find_cause(&scanned, &error));
             let is_empty = packed_checkpoints(&scanned.spool).is_empty()
                 && scanned.rank_parts().is_empty()
-                && scanned.list().is_empty();
+                && scanned.list().is_empty()
+                && scanned.links().is_empty();
             if !is_empty {
                 // After a crash during the upload, the user is then told that the program had finished. The earlier record is safe, too.
                 scanned.record.is_cut_short = true;

@@ -12,10 +12,11 @@ use bonfire_client::text;
 use bonfire_domain::outputs::is_credentials;
 use ignore::WalkBuilder;
 
-use super::checkpoints::looks_like_weights;
-use super::page::{Page, has_word, list};
-use super::survey::Survey;
+use super::page::{Page, list};
 use crate::connect::signals::stop_token;
+use crate::sweep::survey::Survey;
+use crate::sweep::survey::checkpoints::looks_like_weights;
+use crate::sweep::survey::names::has_word;
 
 /// As much is copied as a trial can be sent. Of the other files, the copy has read-only views.
 const BYTES_MAX: u64 = 512 << 20;

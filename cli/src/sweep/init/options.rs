@@ -1,205 +1,95 @@
-//! Guesses which settings of a script are worth a search and which one resumes, and puts their placeholders into the command. No I/O.
+//! The settings of a script, and their places in its command.
 
 use bonfire_client::sweep::job::escape;
-use serde_json::{Value, json};
+use bonfire_launch::parameter_file::ParameterFile;
 
 use super::page::{list, quoted};
-use super::survey::{Setting, Survey, Way};
+use crate::sweep::survey::metrics::Metric;
+use crate::sweep::survey::names::Hyperparameter;
+use crate::sweep::survey::{Setting, Survey, Way};
 
-/// The last parts of the usual names, without separators. An earlier name wins.
-const RATE: &str = "lr learningrate lr0 baselr initlr maxlr";
-const USUAL: [&str; 5] = [
-    RATE,
-    "weightdecay wd",
-    "dropout drop droprate dropoutrate",
-    "momentum",
-    "batchsize batch trainbatchsize perdevicetrainbatchsize",
-];
-const RESUME: &str = "resumefromcheckpoint resumefrom resumecheckpoint resumeckpt resumepath resume ckptpath loadcheckpoint restore restorefrom continuefrom autoresume checkpoint ckpt load";
+/// Datasets may consist of JSON files, so only so many are searched for settings.
+const SETTINGS_FILES_MAX: usize = 20;
 
-pub(super) struct Parameter {
-    pub name: String,
-    /// As YAML.
-    pub range: String,
-    pub value: Value,
-    pub evidence: String,
+/// What the further starts are compared with.
+pub(super) struct FirstRun<'a> {
+    pub command: &'a [String],
+    pub survey: &'a Survey,
+    pub settings: &'a [Setting],
+    pub objective: Option<&'a Metric>,
 }
 
-pub(super) struct Options {
-    words: Vec<String>,
-    /// The arguments that only a trial with a checkpoint gets.
-    pub resume: Vec<String>,
-    pub parameters: Vec<Parameter>,
-    pub file: Option<String>,
+impl FirstRun<'_> {
+    /// One file may have the settings of many experiments, of which the command chooses one.
+    pub fn names_section_of(&self, setting: &Setting) -> bool {
+        setting
+            .name
+            .split('.')
+            .rev()
+            .skip(1)
+            .any(|section| self.command.iter().any(|word| word == section))
+    }
 }
 
-impl Options {
-    /// `source`: the text of the script.
-    pub fn guess(command: &[String], survey: &Survey, source: &str) -> Options {
-        let mut options = Options {
-            words: command.iter().map(|word| escape(word)).collect(),
-            resume: Vec::new(),
-            parameters: Vec::new(),
-            file: None,
-        };
-        let mut settings = survey.settings.clone();
-        if settings.iter().any(|one| {
-            matches!(one.way, Way::Option | Way::Assignment)
-                && one
-                    .flags
-                    .iter()
-                    .any(|flag| options.place_of(flag).is_some())
-        }) {
-            // The command has a parser that was seen, and that parser would refuse other names.
-            settings.retain(|one| one.way != Way::Found);
+/// A command. Each item is a word, or a group of words that is left out together.
+pub(super) struct Arguments {
+    given: Vec<String>,
+    /// The items that follow the script's name, and those that come last.
+    early: Vec<Vec<String>>,
+    late: Vec<Vec<String>>,
+}
+
+impl Arguments {
+    pub fn new(command: &[String]) -> Arguments {
+        Arguments {
+            given: command.to_vec(),
+            early: Vec::new(),
+            late: Vec::new(),
         }
-        settings.extend(written_in(command));
-        // If only a file has the rate that the optimiser got, that file overrides the options.
-        let rate_in = |is_file| {
-            find(&settings, RATE, |one| {
-                (one.way == Way::File) == is_file
-                    && survey.rate.is_some()
-                    && one.value.as_f64() == survey.rate
-            })
-        };
-        let file_wins = rate_in(true).is_some() && rate_in(false).is_none();
-        for names in USUAL {
-            let in_file = find(&settings, names, |one| file_wins && one.way == Way::File);
-            if let Some(setting) = in_file.or(find(&settings, names, |one| {
-                one.way != Way::Switch
-                    && (one.value.is_number() || (names == RATE && one.way == Way::Option))
-            })) {
-                options.add(setting, names, survey.rate);
-            }
-        }
-        // A script without options may take its rate as a plain argument.
-        let plain = options
-            .words
-            .iter()
-            .position(|word| survey.rate.is_some() && word.parse().ok() == survey.rate);
-        if let Some((at, rate)) = plain
-            .zip(survey.rate)
-            .filter(|_| find(&settings, RATE, |_| true).is_none())
-        {
-            "{lr}".clone_into(&mut options.words[at]);
-            let evidence = "this argument was the learning rate of the optimiser".to_owned();
-            options.parameters.push(Parameter {
-                name: "lr".to_owned(),
-                range: around(rate),
-                value: json!(rate),
-                evidence,
-            });
-        }
-        options.resume = options.find_resume(&settings, source).unwrap_or_default();
-        options
     }
 
-    fn add(&mut self, setting: &Setting, names: &str, rate: Option<f64>) {
-        let value = setting
-            .value
-            .as_f64()
-            .or_else(|| setting.value.as_str()?.parse().ok())
-            .or(rate);
-        let Some(value) = value.filter(|value| *value > 0.0) else {
-            return;
-        };
-        let is_given = setting
+    /// For a spec, in which braces are placeholders.
+    pub fn escaped(command: &[String]) -> Arguments {
+        Arguments::new(&command.iter().map(|word| escape(word)).collect::<Vec<_>>())
+    }
+
+    /// Does nothing for a setting that reaches the script in another way.
+    pub fn set(&mut self, setting: &Setting, value: &str) {
+        let given = setting
             .flags
             .iter()
-            .any(|flag| self.place_of(flag).is_some());
-        let (range, start) = match names.split(' ').next() {
-            Some("lr" | "weightdecay") => (around(value), json!(value)),
-            Some("dropout") if value < 1.0 => (
-                format!(
-                    "{{ min: 0.0, max: {:?} }}",
-                    (2.0 * value).min(0.6).max(value)
-                ),
-                json!(value),
-            ),
-            // Many scripts have this option, and an optimiser without it.
-            Some("momentum") if is_given && value < 1.0 => (
-                format!(
-                    "{{ min: {:?}, max: {:?} }}",
-                    value.min(0.8),
-                    value.max(0.99)
-                ),
-                json!(value),
-            ),
-            // A larger batch may not fit into the memory.
-            Some("batchsize") if value >= 4.0 => (
-                format!("{{ values: [{}, {value}] }}", (value / 2.0).ceil()),
-                json!(value as u64),
-            ),
-            _ => return,
-        };
-        let name = setting.name.clone();
-        let flag = &setting.flags[0];
-        let evidence = match setting.way {
-            Way::Configure => format!("the program has given {name} = {value} to configure"),
-            Way::Wandb => format!("the script has read wandb.config.{name}"),
-            Way::File if self.file.get_or_insert_with(|| flag.clone()) != flag => return,
-            Way::File => format!("in {flag}, which the script has read"),
-            _ => {
-                match setting
-                    .flags
-                    .iter()
-                    .find_map(|flag| Some((flag, self.place_of(flag)?)))
+            .find_map(|flag| Some((flag, self.place_of(flag)?)));
+        match (setting.way, given) {
+            (Way::Configure | Way::Wandb | Way::File, _) => {}
+            (Way::Position, _) => {
+                if let Some(word) = setting.flags[0]
+                    .parse()
+                    .ok()
+                    .and_then(|at: usize| self.given.get_mut(at))
                 {
-                    Some((given, at)) if self.words[at] != *given => {
-                        self.words[at] = format!("{given}={{{name}}}")
-                    }
-                    Some((_, at)) if at + 1 < self.words.len() => {
-                        self.words[at + 1] = format!("{{{name}}}")
-                    }
-                    _ => self.words.push(format!("{flag}={{{name}}}")),
+                    value.clone_into(word);
                 }
-                format!("{flag} was {value}")
             }
-        };
-        self.parameters.push(Parameter {
-            name,
-            range,
-            value: start,
-            evidence,
-        });
+            (_, Some((flag, at))) if self.given[at] != *flag => {
+                self.given[at] = format!("{flag}={value}")
+            }
+            (_, Some((_, at))) if at + 1 < self.given.len() => {
+                value.clone_into(&mut self.given[at + 1])
+            }
+            _ => self.add(setting, vec![format!("{}={value}", setting.flags[0])]),
+        }
     }
 
-    fn find_resume(&self, settings: &[Setting], source: &str) -> Option<Vec<String>> {
-        // An option that already has a path may say where to save, or which pretrained weights to take.
-        let is_free = |one: &Setting| {
-            one.way <= Way::Found
-                && (one.name.contains("resume") || one.value.as_str().is_none_or(str::is_empty))
-                // A variable named `checkpoint` holds what the script has loaded.
-                && (one.way != Way::Found || one.name.contains("resume") || one.name.contains('_'))
-                && !one.value.is_number()
-        };
-        if let Some(Setting {
-            flags, way, value, ..
-        }) = find(settings, RESUME, is_free)
-        {
-            let flag = &flags[0];
-            return Some(match way {
-                Way::Switch => vec![format!("{{resume?{flag}}}")],
-                _ if value.is_boolean() && flag.starts_with("--") => {
-                    vec![format!("{{resume?{flag}=True}}")]
-                }
-                Way::Option => vec![flag.clone(), "{resume}".to_owned()],
-                // Hydra needs quotes around a name such as `epoch=3.ckpt`.
-                Way::Assignment => vec![format!("{flag}='{{resume}}'")],
-                _ => vec![format!("{flag}={{resume}}")],
-            });
+    pub fn add(&mut self, setting: &Setting, item: Vec<String>) {
+        if setting.is_early {
+            self.early.push(item);
+        } else {
+            self.late.push(item);
         }
-        let source = source.replace(' ', "").replace('"', "'");
-        let mode = settings.iter().find(|one| {
-            one.way <= Way::Found
-                && one.value.is_string()
-                && source.contains(&format!("{}=='resume'", one.name))
-        })?;
-        Some(vec![format!("{{resume?{}=resume}}", mode.flags[0])])
     }
 
     fn place_of(&self, flag: &str) -> Option<usize> {
-        self.words.iter().rposition(|word| {
+        self.given.iter().rposition(|word| {
             (word == flag && flag.starts_with('-'))
                 || word
                     .strip_prefix(flag)
@@ -207,88 +97,116 @@ impl Options {
         })
     }
 
-    /// As YAML.
-    pub fn command(&self) -> String {
-        let resume = match &self.resume[..] {
-            [] => None,
-            [word] => Some(quoted(word)),
-            group => Some(list(group)),
-        };
+    fn items(&self) -> Vec<Vec<String>> {
+        let is_script =
+            |at: &usize| self.given[*at].ends_with(".py") || self.given[*at].ends_with(".sh");
+        let script = (0..self.given.len())
+            .find(is_script)
+            .or_else(|| (1..self.given.len()).find(|at| self.given[at - 1] == "-m"));
+        let after = script.unwrap_or(0) + 1;
+        let mut items: Vec<_> = self
+            .given
+            .iter()
+            .map(|word| vec![word.clone()])
+            .chain(self.late.clone())
+            .collect();
+        items.splice(after..after, self.early.clone());
+        items
+    }
+
+    pub fn words(&self) -> Vec<String> {
+        self.items().concat()
+    }
+
+    pub fn yaml(&self) -> String {
         format!(
             "[{}]",
-            self.words
+            self.items()
                 .iter()
-                .map(|word| quoted(word))
-                .chain(resume)
+                .map(|item| item_yaml(item))
                 .collect::<Vec<_>>()
                 .join(", ")
         )
     }
 }
 
-fn find<'a>(
-    settings: &'a [Setting],
-    names: &str,
-    is_usable: impl Fn(&Setting) -> bool,
-) -> Option<&'a Setting> {
-    let ranked = settings
-        .iter()
-        .filter(|one| is_usable(one) && !one.name.starts_with("hydra."))
-        .filter_map(|one| {
-            let last = one
-                .name
-                .rsplit('.')
-                .next()?
-                .to_lowercase()
-                .replace(['_', '-'], "");
-            // Among a script's variables, `lr` is often the present rate of a schedule that begins with `learning_rate`.
-            let rank = if one.way == Way::Found && last == "lr" && names == RATE {
-                usize::MAX
-            } else {
-                names.split(' ').position(|name| name == last)?
-            };
-            // An option without a value leaves the choice to a file.
-            Some((
-                (
-                    names == RATE && one.value.is_null(),
-                    one.way.max(Way::Switch),
-                    rank,
-                    one.name.len(),
-                ),
-                one,
-            ))
-        });
-    ranked.min_by_key(|(rank, _)| *rank).map(|(_, one)| one)
+pub(super) fn item_yaml(item: &[String]) -> String {
+    match item {
+        [word] => quoted(word),
+        group => list(group),
+    }
 }
 
-/// The numbers that the command itself names, for programs whose parser is not seen.
-fn written_in(command: &[String]) -> impl Iterator<Item = Setting> {
-    command.iter().enumerate().filter_map(|(at, word)| {
-        let apart = || {
-            Some((
-                word.as_str(),
-                command
-                    .get(at + 1)
-                    .filter(|_| word.starts_with("--"))?
-                    .as_str(),
-            ))
-        };
-        let (flag, value) = word.split_once('=').or_else(apart)?;
-        let name = flag.trim_start_matches(['-', '+']).to_owned();
-        let value = json!(value.parse::<f64>().ok()?);
-        Some(Setting {
-            name,
-            value,
-            way: Way::Assignment,
-            flags: vec![flag.to_owned()],
-        })
+/// All settings that the run has shown: in parsers, in the command itself, and in the files that the script has read.
+pub(super) fn settings(command: &[String], survey: &Survey) -> Vec<Setting> {
+    let mut all = survey.settings.clone();
+    all.retain(|one| !one.name.starts_with("hydra.") && !one.flags.is_empty());
+    all.sort_by_key(|one| one.way);
+    all.extend(written_in(command, survey));
+    let mut flags = std::collections::BTreeSet::new();
+    all.retain(|one| {
+        let is_new = !flags.contains(&one.flags[0]);
+        flags.extend(one.flags.clone());
+        is_new
+    });
+    all.extend(in_files(survey));
+    all
+}
+
+/// The numbers that the command itself has, for programs whose parser is not seen.
+fn written_in<'a>(command: &'a [String], survey: &'a Survey) -> impl Iterator<Item = Setting> + 'a {
+    command.iter().enumerate().skip(1).filter_map(|(at, word)| {
+        let before = command[at - 1].as_str();
+        let named = word.split_once('=').or_else(|| {
+            (before.starts_with('-') && !before.contains('=')).then_some((before, word))
+        });
+        match named {
+            Some((flag, value)) => Some(Setting::number(
+                flag.trim_start_matches(['-', '+']),
+                value.parse().ok()?,
+                Way::Assignment,
+                flag,
+            )),
+            None => {
+                let rate = word
+                    .parse()
+                    .ok()
+                    .filter(|rate| survey.used(Hyperparameter::Lr).contains(rate))?;
+                Some(Setting::number("lr", rate, Way::Position, &at.to_string()))
+            }
+        }
     })
 }
 
-fn around(value: f64) -> String {
-    format!(
-        "{{ min: {:.1e}, max: {:.1e}, log: true }}",
-        value / 10.0,
-        (value * 10.0).min(1.0).max(value * 2.0)
-    )
+/// A file counts if it has the learning rate. Others describe a model or a dataset.
+fn in_files(survey: &Survey) -> Vec<Setting> {
+    let mut paths: Vec<_> = survey
+        .read
+        .iter()
+        .filter(|path| {
+            [".yaml", ".yml", ".json"]
+                .iter()
+                .any(|end| path.ends_with(end))
+        })
+        .collect();
+    paths.sort_by_key(|path| (path.ends_with(".json"), path.len()));
+    let rates = survey.used(Hyperparameter::Lr);
+    let mut settings = Vec::new();
+    for path in paths.into_iter().take(SETTINGS_FILES_MAX) {
+        let Ok(file) = ParameterFile::read(path.as_ref()) else {
+            continue;
+        };
+        let numbers = || {
+            file.values()
+                .filter_map(|(key, text)| Some((key, text.parse::<f64>().ok()?)))
+        };
+        if numbers().any(|(key, number)| {
+            Hyperparameter::Lr.rank(key).is_some() || (number > 0.0 && rates.contains(&number))
+        }) {
+            settings.extend(
+                numbers().map(|(key, number)| Setting::number(key, number, Way::File, path)),
+            );
+        }
+    }
+    settings
 }

@@ -38,6 +38,13 @@ impl Page {
         ));
     }
 
+    pub fn comment(&mut self, indent: &str, comment: &str) {
+        self.line(format!(
+            "{indent}# {}",
+            text::visible(&text::cut(comment, 3 * COMMENT_CHARS_MAX))
+        ));
+    }
+
     pub fn todo(&mut self, task: impl AsRef<str>) {
         let task = text::visible(task.as_ref());
         self.line(format!("# OPEN: {task}"));
@@ -97,19 +104,4 @@ pub(super) fn list(items: impl IntoIterator<Item = impl AsRef<str>>) -> String {
             .collect::<Vec<_>>()
             .join(", ")
     )
-}
-
-/// The parts of a name, in lower case and without digits.
-pub(super) fn words(name: &str) -> Vec<String> {
-    name.split(|c: char| !c.is_alphabetic())
-        .filter(|word| !word.is_empty())
-        .map(str::to_lowercase)
-        .collect()
-}
-
-/// `wanted`: words with spaces between them.
-pub(super) fn has_word(name: &str, wanted: &str) -> bool {
-    words(name)
-        .iter()
-        .any(|word| wanted.split(' ').any(|one| one == word))
 }

@@ -36,7 +36,7 @@ pub(super) fn link(files: &[PathBuf], work: &Path) -> io::Result<Option<Vec<OsSt
     let mut words = Vec::from(["unshare", flags, "sh", "-c", MOUNT, "sh"].map(OsString::from));
     for (mount, root) in &roots {
         if root.is_dir() {
-            fs::create_dir(view(*mount))?;
+            fs::create_dir_all(view(*mount))?;
         } else {
             fs::write(view(*mount), "")?;
         }

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use bonfire_client::Error;
 use bonfire_client::sweep::job;
-use serde_json::{Value, json};
+use bonfire_domain::arguments::{json_for_yaml, python_text};
+use serde_json::{Map, Value, json};
 
 use super::page::{Page, list, quoted};
 use crate::args::SpecArgs;
@@ -45,15 +46,7 @@ pub(super) fn convert(path: &Path) -> Result<Page, Error> {
         .iter()
         .map(|(name, settings)| (name, range_of(settings)))
         .collect();
-    let is_switch = |name: &&String| {
-        values_of(&parameters[*name]).is_some_and(|values| values.iter().all(Value::is_boolean))
-    };
-    let command = command_of(
-        &sweep["command"],
-        program,
-        &parameters.keys().filter(is_switch).collect::<Vec<_>>(),
-        &mut page,
-    );
+    let command = command_of(&sweep["command"], program, parameters, &mut page);
     page.line(format!("command: {}\nmetrics: wandb", list(command)));
     if let Some(description) = sweep["description"].as_str() {
         page.line(format!("description: {}", quoted(description)));
@@ -117,22 +110,39 @@ pub(super) fn convert(path: &Path) -> Result<Page, Error> {
     Ok(page)
 }
 
-/// `switches`: the parameters that are true or false. The agent spells their values as Python does.
+/// The agent spells values as Python does. Only the parameters whose spelling differs need an argument of their own.
 fn command_of(
     written: &Value,
     program: &str,
-    switches: &[&String],
+    parameters: &Map<String, Value>,
     page: &mut Page,
 ) -> Vec<String> {
     let usual = ["${interpreter}", "${program}", "${args}"]
         .map(Value::from)
         .to_vec();
-    let all = |prefix: &str| {
-        let spelt = switches
+    let arguments = |prefix: &str, has_flags: bool| {
+        let own = parameters
             .iter()
-            .map(|name| format!("{prefix}{name}={{{name}?True:False}}"));
-        spelt.chain([format!("{prefix}{{*}}")]).collect::<Vec<_>>()
+            .filter(|(_, settings)| range_of(settings).is_some())
+            .filter_map(|(name, settings)| {
+                let values = values_of(settings)?;
+                let differs = |value: &Value| {
+                    !value.is_string() && python_text(value) != json_for_yaml(value)
+                };
+                if !values.iter().all(Value::is_boolean) {
+                    values
+                        .iter()
+                        .any(differs)
+                        .then(|| format!("{prefix}{name}={{{name}|python}}"))
+                } else if has_flags {
+                    Some(format!("{{{name}?{prefix}{name}}}"))
+                } else {
+                    Some(format!("{prefix}{name}={{{name}?True:False}}"))
+                }
+            });
+        own.chain([format!("{prefix}{{*}}")]).collect::<Vec<_>>()
     };
+    let all = |prefix| arguments(prefix, false);
     let words = written.as_array().unwrap_or(&usual).iter().map(|word| {
         word.as_str()
             .map_or_else(|| word.to_string(), str::to_owned)
@@ -146,11 +156,7 @@ fn command_of(
             "${args_no_hyphens}" => all(""),
             "${args_append_hydra}" => all("+"),
             "${args_override_hydra}" => all("++"),
-            "${args_no_boolean_flags}" => switches
-                .iter()
-                .map(|name| format!("{{{name}?--{name}}}"))
-                .chain(["--{*}".to_owned()])
-                .collect::<Vec<_>>(),
+            "${args_no_boolean_flags}" => arguments("--", true),
             _ => {
                 if word.contains("${") {
                     page.todo(format!("{word} in command is not converted"));

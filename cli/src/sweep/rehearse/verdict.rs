@@ -1,43 +1,23 @@
 //! What the starts of a rehearsal say about a spec. No I/O.
 
-use std::collections::BTreeMap;
-
 use bonfire_client::text;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::view::WarningDocument;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::Serialize;
+
+use super::evidence::{self, OptimizerStepNote, Start};
+use crate::sweep::survey::names::Hyperparameter;
 
 const MORE_TIME: &str = "raise --time-limit, or let the script evaluate and save sooner. If it has done both, correct metrics and checkpoint.files";
-const LOAD: &str = "pass the checkpoint, as in [--resume, \"{resume}\"], and let the script load its weights, its optimiser and its epoch";
+const LOAD: &str = "pass the checkpoint, as in [--resume, \"{resume}\"] or as the value \"{resume}\" in parameter_file, and let the script load its weights, its optimiser and its epoch";
+const WHOLE: &str = "choose a number that the script reports once for each whole validation; bonfire init -- COMMAND lists the candidates";
+const SAVE: &str = "let the script save, and name its files in checkpoint.files";
+const FORWARD: &str =
+    "put the option before the script's plain arguments, and let a shell script pass \"$@\" on";
 const PASS: &str = "pass each parameter, as in \"--lr={lr}\" or with parameter_file, and check that the script does not overwrite it";
 
 /// From this checkpoint on, a worker can tell a script that begins anew from one that evaluates its checkpoint again.
 pub(super) const SAVES_TO_TELL: usize = 3;
-
-/// One start of the program.
-#[derive(Default)]
-pub(super) struct Start {
-    pub parameters: BTreeMap<String, Value>,
-    pub attempts: usize,
-    pub from_step: u64,
-    /// Of the objective.
-    pub values: Vec<f64>,
-    /// The steps and the values of its checkpoints.
-    pub saved: BTreeMap<u64, Option<f64>>,
-    pub notes: Vec<OptimizerStepNote>,
-    /// Set if the trial has ended by itself, with the reason of a failure.
-    pub end: Option<Result<(), String>>,
-    pub is_late: bool,
-}
-
-/// From the first optimiser step of a start, or the first one after a save.
-#[derive(Deserialize)]
-pub(super) struct OptimizerStepNote {
-    pub is_first: bool,
-    weights: Vec<f64>,
-    rates: Vec<f64>,
-}
 
 #[derive(Serialize)]
 pub(super) struct Check {
@@ -47,7 +27,7 @@ pub(super) struct Check {
     /// `None` if it does not apply, or an earlier check has failed.
     pub passed: Option<bool>,
     pub seen: String,
-    pub remedy: Option<&'static str>,
+    pub remedy: Option<String>,
 }
 
 enum Finding {
@@ -131,20 +111,32 @@ pub(super) fn judge(
         _ if !has_objective => Skipped("the spec has no objective"),
         Some(value) => match warned("bar-value").or_else(|| warned("single-value")) {
             Some(text) => Failed(text, "print or log the objective after each validation"),
-            None => Passed(format!("{metric} was {}", text::number(*value))),
+            None => match evidence::partial_objective(spec, first).or_else(|| warned("several-trainings")) {
+    Some(doubt) => Failed(doubt, WHOLE),
+    None => Passed(format!("{metric} was {}", text::number(*value))),
+},
         },
         None => first.lacks(&format!("no value of {metric} was found"), "correct command, metrics or search.objective. A trial gets only the files and the variables that files and env name"),
     };
     let checkpoint = if has_objective && first.values.is_empty() {
         Skipped("there is no value")
     } else {
-        first.saves(
-            has_objective,
-            "let the script save, and name its files in checkpoint.files",
+        evidence::lack_of_weights(spec, first).map_or_else(
+            || first.saves(has_objective, SAVE),
+            |seen| Failed(seen, SAVE),
         )
     };
     let continues = match (second, warned("begins-anew")) {
-        (None, _) if !matches!(checkpoint, Passed(_)) => Skipped("there is no such checkpoint"),
+        _ if !matches!(checkpoint, Passed(_)) => Skipped("there is no such checkpoint"),
+        (None, _)
+            if first.values.len() == 1
+                && first.saved.len() >= SAVES_TO_TELL
+                && first.end == Some(Ok(())) =>
+        {
+            Skipped(
+                "the objective only comes at the end; to test a restart, rehearse with --set search.objective.metric=NAME and a metric of each epoch",
+            )
+        }
         (None, _) => first.lacks(
             "the program ended before it could be killed",
             "let it save at least four times, over some seconds",
@@ -164,11 +156,14 @@ pub(super) fn judge(
         warned("unused-parameter"),
     ) {
         (_, Some(text)) => Failed(text, PASS),
-        (Some(other), None) => differs(
-            first,
-            other,
-            other.has_moved() || second.is_some_and(|second| second.differs_from(first)),
-        ),
+        (Some(other), None) => match evidence::lost_parameter(spec, first, other) {
+            Some(seen) => Failed(seen, FORWARD),
+            None => differs(
+                first,
+                other,
+                other.has_moved() || second.is_some_and(|second| second.differs_from(first)),
+            ),
+        },
         (None, None) => Skipped("there are no two trials to compare"),
     };
     let all = [
@@ -185,7 +180,11 @@ pub(super) fn judge(
     all.map(|(name, title, finding)| {
         let (passed, seen, remedy) = match finding {
             Passed(seen) => (Some(true), seen, None),
-            Failed(seen, remedy) => (Some(false), seen, Some(remedy)),
+            Failed(seen, remedy) => {
+                let exact = evidence::better_files(spec, first)
+                    .filter(|_| name == "checkpoint" && [SAVE, MORE_TIME].contains(&remedy));
+                (Some(false), seen, exact.or_else(|| Some(remedy.to_owned())))
+            }
             Skipped(reason) => (None, reason.to_owned(), None),
         };
         Check {
@@ -201,6 +200,12 @@ pub(super) fn judge(
 }
 
 fn continues(first: &Start, second: &Start) -> Finding {
+    if second.has_failed() && second.survey.has_refused_pickle() {
+        return Failed(
+            "torch.load refuses the checkpoint".to_owned(),
+            "if you trust all files that the script loads, add TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD=1 to env",
+        );
+    }
     // A further attempt has fallen back to an earlier checkpoint.
     if second.has_failed() || second.attempts > first.attempts + 1 {
         return second.lacks("the script has failed on its newest checkpoint", "correct the option that resumes, or add what the script misses to checkpoint.files or env");
@@ -272,16 +277,7 @@ fn continues(first: &Start, second: &Start) -> Finding {
 /// `moves_later`: whether a later start has shown that the objective is no constant.
 fn differs(first: &Start, other: &Start, moves_later: bool) -> Finding {
     let shown = text::parameters(&other.parameters);
-    let is_rate = |name: &str| {
-        ["lr", "lr0", "learningrate"].contains(
-            &name
-                .rsplit('.')
-                .next()
-                .unwrap_or(name)
-                .replace(['_', '-'], "")
-                .as_str(),
-        )
-    };
+    let is_rate = |name: &str| Hyperparameter::Lr.rank(name).is_some();
     let has_new_rate = other
         .parameters
         .iter()

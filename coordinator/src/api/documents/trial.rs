@@ -40,6 +40,7 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
         let mut document = view::trial(&cluster, id).ok_or_else(deleted)?;
         if !manifests.is_empty() {
             document.artifacts = view::artifacts_of(&cluster, id, &manifests);
+            document.links = view::links_of(&cluster, id, &manifests);
         }
         document.row.not_kept.extend(unlisted);
         let owner = cluster.sweep(id.sweep).and_then(|sweep| sweep.owner());

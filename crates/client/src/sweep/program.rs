@@ -6,13 +6,15 @@ use std::path::{Path, PathBuf};
 use bonfire_domain::admit::paths::script_of;
 use bonfire_domain::admit::secret_warnings;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::settings::PROJECT_FOLDER;
 use bonfire_domain::spec::{Problem, Program};
+use bonfire_domain::view::FleetDocument;
 
 use crate::dataset::import::interrupted;
 use crate::sweep::files::{Files, IGNORE_FILE, is_environment, product_of, root_of};
 use crate::sweep::spec_file::SpecFile;
 use crate::sweep::{build, left_out};
-use crate::{Client, Error};
+use crate::{Client, Error, documents};
 
 /// Maximum number of warnings about files that are left out.
 const WARNINGS_MAX: usize = 5;
@@ -168,6 +170,7 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
         &root_of(file.folder(), program),
         &program.command,
     ));
+    warnings.extend(conda_warning(&program.command));
     if program.here.is_some() {
         return warnings;
     }
@@ -233,6 +236,13 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
             .map_err(|e| Error::failed(format!("cannot pack the files of the command: {e}")))?;
         let title = "uploading the files of the command";
         program.archive = Some(send(client, &path, title).await?);
+        let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
+        let is_known = fleet.settings.iter().any(|known| known == PROJECT_FOLDER);
+        program.project_folder = files
+            .root()
+            .to_str()
+            .filter(|_| is_known)
+            .map(str::to_owned);
     }
     if let Some(image) = image_to_upload(file) {
         program.image_file = Some(send(client, &image, "uploading the image").await?);
@@ -278,4 +288,12 @@ pub async fn send(client: &Client, path: &Path, title: &'static str) -> Result<B
     }
     transfer.update(blob.bytes, Some(blob.bytes));
     Ok(blob)
+}
+
+fn conda_warning(command: &[String]) -> Option<String> {
+    let line = command.join(" ");
+    let is_live = ["--no-capture-output", "--live-stream", " -s "]
+        .iter()
+        .any(|option| line.contains(option));
+    (line.contains("conda run ") && !is_live).then(|| "conda run holds all output back until the end, so the log stays empty, and checkpoints miss their printed values: write conda run --no-capture-output".to_owned())
 }

@@ -37,7 +37,7 @@ fn options_without_value(spec: &Spec) -> Vec<Problem> {
         };
         let mut pieces = pieces(value, |name| names.contains(name)).into_iter();
         let absent = pieces.find_map(|piece| match piece {
-            Piece::Parameter(name) if may_be_absent(parameters, name) => Some(name),
+            Piece::Parameter(name) | Piece::Python(name) if may_be_absent(parameters, name) => Some(name),
             _ => None,
         })?;
         let is_option = option.starts_with('-')

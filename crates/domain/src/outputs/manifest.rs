@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::Links;
 use crate::dataset::BlobRef;
 use crate::id::Digest;
 
@@ -14,6 +15,9 @@ const FORMAT: u16 = 1;
 pub struct FileManifest {
     pub chunks: Vec<BlobRef>,
     pub files: Vec<ManifestFile>,
+    /// Stored after the other fields if there are any, where earlier releases do not read.
+    #[serde(skip)]
+    pub links: Links,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -31,12 +35,23 @@ pub type Span = (Digest, Range<u64>);
 impl FileManifest {
     pub fn encode(&self) -> Vec<u8> {
         // Writing plain data to a vector cannot fail.
-        postcard::to_extend(self, FORMAT.to_le_bytes().to_vec()).unwrap_or_default()
+        let bytes = postcard::to_extend(self, FORMAT.to_le_bytes().to_vec()).unwrap_or_default();
+        if self.links.is_empty() {
+            bytes
+        } else {
+            postcard::to_extend(&self.links, bytes).unwrap_or_default()
+        }
     }
 
     /// `None` for another format or other bytes.
     pub fn decode(bytes: &[u8]) -> Option<FileManifest> {
-        postcard::from_bytes(bytes.strip_prefix(&FORMAT.to_le_bytes())?).ok()
+        let (mut manifest, rest) =
+            postcard::take_from_bytes::<FileManifest>(bytes.strip_prefix(&FORMAT.to_le_bytes())?)
+                .ok()?;
+        if !rest.is_empty() {
+            manifest.links = postcard::from_bytes(rest).ok()?;
+        }
+        Some(manifest)
     }
 
     /// Where the `bytes` bytes are that begin at `offset`.
@@ -65,6 +80,7 @@ mod tests {
             bytes: text.len() as u64,
         };
         let manifest = FileManifest {
+            links: Links::new(),
             chunks: chunks.map(blob).into(),
             files: Vec::new(),
         };
@@ -93,6 +109,7 @@ mod tests {
             offset: 5,
         };
         let manifest = FileManifest {
+            links: Links::new(),
             chunks: vec![content],
             files: vec![file],
         };

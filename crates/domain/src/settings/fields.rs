@@ -12,8 +12,8 @@
 
 use self::OlderWorkers::{Ignore, Need};
 use super::{
-    DEFAULT_TIME, DOTS_EXPONENTS, GPU_IN_PERCENT, IDLE_LIMIT, ROWS_VERSION, RUNS_ONCE,
-    RUST_PROGRAMS, SEEN_BY_CLIENT, SMALL_CATEGORIES, STEPS,
+    DEFAULT_TIME, DOTS_EXPONENTS, GPU_IN_PERCENT, IDLE_LIMIT, PROJECT_FOLDER, ROWS_VERSION,
+    RUNS_ONCE, RUST_PROGRAMS, SEEN_BY_CLIENT, SMALL_CATEGORIES, STEPS,
 };
 use crate::{search, spec};
 
@@ -66,6 +66,7 @@ const FIELDS: &[(&str, OlderWorkers)] = structs! {
         + account => ("the account of your token", Need("own-jobs"))
         + console => ("run -i", Need("attach"))
         + runs_once => (RUNS_ONCE, ONLY_FOR_THE_LEADER)
+        + project_folder => (PROJECT_FOLDER, Ignore("editable packages come from that folder, as before"))
         + idle_limit => (IDLE_LIMIT, Ignore("the job stays until its limits.time"));
     spec::DataSpec [dataset, valid, label, positive, weight, split, batch, shuffle, image, augment, text, embed, types, reading, features,
         drop, missing, join, entity, time, dates]

@@ -9,7 +9,7 @@ use super::time_text;
 use crate::cluster::{Artifact, Cluster};
 use crate::dataset::BlobRef;
 use crate::id::{Digest, TrialId, WallMs};
-use crate::outputs::FileManifest;
+use crate::outputs::{FileManifest, Links};
 
 /// A file attached to a trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -100,4 +100,35 @@ fn is_file_and_folder<T>(named: &BTreeMap<String, T>, name: &str) -> bool {
     let mut below = named.range(format!("{name}/")..format!("{name}0"));
     let mut above = name.match_indices('/').map(|(end, _)| &name[..end]);
     below.next().is_some() || above.any(|folder| named.contains_key(folder))
+}
+
+/// The symbolic links among a trial's outputs. Of several links with one name, the newest counts.
+pub fn links_of(
+    cluster: &Cluster,
+    id: TrialId,
+    manifests: &BTreeMap<Digest, Arc<FileManifest>>,
+) -> Links {
+    let mut links = Links::new();
+    for set in cluster
+        .sweep(id.sweep)
+        .map_or(&[][..], |sweep| sweep.outputs(id.number))
+    {
+        let manifest = set
+            .files
+            .packed
+            .as_ref()
+            .and_then(|packed| manifests.get(&packed.manifest.digest));
+        let prefix = if set.is_late {
+            format!("attempt-{}/", set.attempt.without_member().0)
+        } else {
+            String::new()
+        };
+        links.extend(
+            manifest
+                .into_iter()
+                .flat_map(|manifest| &manifest.links)
+                .map(|(name, target)| (format!("{prefix}{name}"), target.clone())),
+        );
+    }
+    links
 }

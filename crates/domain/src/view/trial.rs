@@ -8,6 +8,7 @@ use super::{
     ArtifactDocument, AttemptDocument, TrialRow, artifacts_of, attempts, time_text, trial_row,
 };
 use crate::cluster::{Sweep, Trial, TrialState};
+use crate::outputs::Links;
 use crate::spec::Millis;
 use crate::{Cluster, TrialId};
 
@@ -50,6 +51,9 @@ pub struct TrialDocument {
     /// Attached files by name.
     #[serde(default)]
     pub artifacts: Vec<ArtifactDocument>,
+    /// The symbolic links among the outputs, with their targets.
+    #[serde(default, skip_serializing_if = "Links::is_empty")]
+    pub links: Links,
 }
 
 /// A trial's checkpoints, oldest first.
@@ -103,5 +107,6 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         files: archive.map(|archive| archive.digest.hex()),
         image: program.and_then(|program| program.image_digest.clone()),
         artifacts: artifacts_of(cluster, id, &BTreeMap::new()),
+        links: Links::new(),
     })
 }

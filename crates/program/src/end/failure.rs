@@ -4,6 +4,7 @@ use std::io;
 use std::process::ExitStatus;
 
 use bonfire_domain::fault::{AttemptEnd, BEFORE_TRAINING, Failure, failed};
+use bonfire_domain::glob;
 use bonfire_runtime::protocol::spool::note_checkpoint;
 
 use crate::report::advice;
@@ -59,7 +60,10 @@ fn explain_restart(running: &RunningProgram<'_>, detail: &mut String, output: &[
         {
             let hint = format!(
                 "; if an earlier start has written that file, add {:?} to checkpoint.files",
-                name.display().to_string()
+                pattern_beside(
+                    &running.program.checkpoint_files[0],
+                    &name.to_string_lossy()
+                )
             );
             detail.insert_str(detail.find('\n').unwrap_or(detail.len()), &hint);
         }
@@ -93,4 +97,26 @@ pub fn check_folder(running: &mut RunningProgram<'_>) -> Option<AttemptEnd> {
         running.reports.warn("earlier-folder", &text);
     }
     is_checkpoint.then(|| failed(Failure::Unusable, text))
+}
+
+/// A pattern for a path, with the wildcards of the folders that the path shares with the checkpoints. Such a folder may have a date.
+fn pattern_beside(checkpoints: &str, path: &str) -> String {
+    let mut names: Vec<&str> = path.split('/').collect();
+    let folders = names.len() - 1;
+    for (index, part) in checkpoints
+        .split('/')
+        .filter(|part| *part != ".")
+        .enumerate()
+        .take(folders)
+    {
+        if part == "**" {
+            names.splice(index..folders, [part]);
+            break;
+        }
+        if !glob::matches(part, names[index]) {
+            break;
+        }
+        names[index] = part;
+    }
+    names.join("/")
 }

@@ -2,6 +2,7 @@
 
 pub mod parameters;
 mod restart;
+mod trainings;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,6 +17,7 @@ use bonfire_runtime::protocol::frames::ExecutorMessage;
 use bonfire_runtime::protocol::spool::written_files;
 
 use self::restart::RestartDetector;
+use self::trainings::TrainingDetector;
 use super::advice;
 use super::metrics::{MetricsLine, ProgramNote};
 use super::reader::ReportReader;
@@ -38,6 +40,7 @@ pub struct SanityChecks {
     from_zero: bool,
     /// Set if the program continues from a checkpoint.
     restart: Option<RestartDetector>,
+    trainings: TrainingDetector,
     /// Whether `bonfire_observe.py` has seen a step of an optimiser, and so would have seen its old learning rate.
     has_optimizer: bool,
     /// Number of values of the objective.
@@ -70,6 +73,7 @@ impl SanityChecks {
             has_scheduler: !matches!(scheduler, None | Some(SchedulerKind::None)),
             from_zero,
             restart: from.map(|from| RestartDetector::new(from.epoch, from.step)),
+            trainings: TrainingDetector::new(from.map_or(0, |from| from.epoch)),
             ignored_settings: settings_for_rust(&trial.spec, order.members.len()),
             ..SanityChecks::default()
         }
@@ -137,6 +141,19 @@ impl ReportReader<'_> {
         Some(line)
     }
 
+    /// Must be called once for each line that [`ReportReader::check_line`] has returned.
+    pub fn begins_training(&mut self, line: &MetricsLine) -> bool {
+        let is_new = self.checks.trainings.add(line);
+        let objective = &self.trial.spec.objective.metric;
+        if !objective.is_empty() && self.checks.trainings.spans_trainings(objective) {
+            let text = format!(
+                "the epochs of {objective} begin again, as with the folds of a cross-validation, so a trial is ranked by one of its trainings: report the mean of the folds under a name of its own, and make that the objective"
+            );
+            self.warn("several-trainings", &text);
+        }
+        is_new
+    }
+
     /// Must be called after the lines that were read together.
     pub(super) fn check_lines(&mut self) {
         self.checks
@@ -168,13 +185,20 @@ impl ReportReader<'_> {
         self.check_unit();
         let objective = &self.trial.spec.objective.metric;
         let is_printed = self.program.metrics.contains_key(objective);
-        if is_printed && self.checks.value_count == 1 && checkpoint_count >= SAVES_MIN {
+        // The mean of several folds comes only once.
+        if is_printed
+            && self.checks.value_count == 1
+            && checkpoint_count >= SAVES_MIN
+            && !self.checks.trainings.has_several()
+        {
             let text = format!(
                 "the program has saved several checkpoints, but only one value of {objective} was found in its output. So it was not stopped early, and its best checkpoint is unknown. Only the last state of a progress bar counts: print a line in each epoch, give each epoch a bar with leave=True, or use metrics: tensorboard"
             );
             self.warn("single-value", &text);
         }
-        if let Some(line) = self.checks.summary.take() {
+        if let Some(line) = self.checks.summary.take()
+            && !self.checks.trainings.spans_trainings(objective)
+        {
             let text = format!(
                 "the last value of {} is from the line {line:?}, which looks like a summary. It counts as a value of the last epoch. If that is wrong, let the pattern in metrics match only the lines of the epochs",
                 self.trial.spec.objective.metric

@@ -146,7 +146,7 @@ impl PendingCheckpoint {
 
 /// Copies a file or folder and keeps the files' modification times. If the source is a copy already, a hard link is enough, except for
 /// the target of a symbolic link.
-fn link_or_copy(from: &Path, to: &Path, is_copy: bool) -> io::Result<()> {
+pub(super) fn link_or_copy(from: &Path, to: &Path, is_copy: bool) -> io::Result<()> {
     let entry = fs::metadata(from)?;
     let is_copy = is_copy && !from.is_symlink();
     if entry.is_dir() {

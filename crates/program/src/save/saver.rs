@@ -9,6 +9,7 @@ use bonfire_runtime::protocol::spool::note_checkpoint;
 
 use super::checkpoint::PendingCheckpoint;
 use super::lag::{CheckpointLag, ValueToSave};
+use super::last_files::LastFiles;
 use super::shards::{CheckpointWriter, delete};
 use super::watched::WatchedCheckpoints;
 use crate::folder::AttemptFolder;
@@ -33,6 +34,7 @@ pub struct CheckpointSaver<'a> {
     pub(super) checkpoint_count: u64,
     pub(super) is_saved_at_rung: bool,
     pub(super) lag: CheckpointLag,
+    pub(super) last_files: LastFiles,
 }
 
 impl<'a> CheckpointSaver<'a> {
@@ -41,6 +43,7 @@ impl<'a> CheckpointSaver<'a> {
         folder: &AttemptFolder,
         shards: CheckpointWriter,
         watched: Option<WatchedCheckpoints>,
+        restored: Option<&Path>,
     ) -> CheckpointSaver<'a> {
         CheckpointSaver {
             trial,
@@ -52,6 +55,7 @@ impl<'a> CheckpointSaver<'a> {
             checkpoint_count: 0,
             is_saved_at_rung: false,
             lag: CheckpointLag::default(),
+            last_files: LastFiles::new(&trial.begin.spool, trial.spec.objective.goal, restored),
         }
     }
 
@@ -106,6 +110,7 @@ impl<'a> CheckpointSaver<'a> {
         } else {
             None
         };
+        self.last_files.add_checkpoint(&path, value);
         let trial = self.trial;
         let number = self.checkpoint_count;
         let pending = || PendingCheckpoint::new(trial, number, at, value);
@@ -196,6 +201,7 @@ impl<'a> CheckpointSaver<'a> {
     /// Waits until all checkpoints are written. Returns whether another worker of the attempt is gone.
     pub fn finish(&mut self) -> bool {
         self.shards.finish();
+        self.last_files.finish();
         self.shards.misses_worker
     }
 }

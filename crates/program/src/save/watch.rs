@@ -10,6 +10,8 @@ mod progress;
 mod publish;
 mod ranks;
 mod timeline;
+mod trainings;
+mod unfollowed;
 mod writes;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -63,6 +65,9 @@ pub struct CompleteCheckpointCopy {
     pub start: Duration,
     /// Whether the program has ended well and left this checkpoint behind.
     pub is_last: bool,
+    /// Whether the checkpoint before this one may be the last of another training.
+    pub begins_training: bool,
+    pub has_earlier_trainings: bool,
 }
 
 /// How a program has ended.
@@ -79,6 +84,7 @@ pub enum ProgramExitKind {
 enum WatcherEvent {
     Evaluated(ReportedEvaluation),
     Heading(Duration),
+    NewTraining(Duration),
     Read(Duration),
     HookRecord(HookRecord),
     Hurried,
@@ -183,6 +189,8 @@ impl CheckpointWatcher {
             has_assumed_earlier: earlier.has_assumed,
             has_continued: trial.begin.order.from.is_some(),
             last_seen: None,
+            trainings: trainings::EarlierTrainings::new(restored.as_ref()),
+            unfollowed: unfollowed::Unfollowed::default(),
             problem: String::new(),
             found: sender,
             outbox: trial.outbox.clone(),
@@ -207,6 +215,11 @@ impl CheckpointWatcher {
     /// The program has printed a new epoch or step. `time`: counted from 1970.
     pub fn add_heading(&self, time: Duration) {
         self.send(WatcherEvent::Heading(time));
+    }
+
+    /// The program's epochs have begun again.
+    pub fn begin_training(&self, time: Duration) {
+        self.send(WatcherEvent::NewTraining(time));
     }
 
     /// Notes that everything that the program had reported by `time` has been added.
@@ -302,6 +315,8 @@ struct WatcherThread {
     has_continued: bool,
     /// The last checkpoint that the program has begun.
     last_seen: Option<PathBuf>,
+    trainings: trainings::EarlierTrainings,
+    unfollowed: unfollowed::Unfollowed,
     /// The last error that was logged.
     problem: String,
     found: Sender<CompleteCheckpointCopy>,
@@ -316,10 +331,12 @@ impl WatcherThread {
             match events.recv_timeout(next_scan.saturating_duration_since(Instant::now())) {
                 Ok(WatcherEvent::Evaluated(mut evaluation)) => {
                     evaluation.may_be_late |= self.progress.timeline.may_lag(evaluation.time);
+                    self.check_delay(&evaluation);
                     self.candidates.add_evaluation(evaluation);
                     self.progress.add_evaluation(evaluation);
                 }
                 Ok(WatcherEvent::Heading(time)) => self.progress.timeline.add_heading(time),
+                Ok(WatcherEvent::NewTraining(time)) => self.progress.timeline.trainings.add(time),
                 Ok(WatcherEvent::Read(time)) => self.progress.timeline.read_until = time,
                 Ok(WatcherEvent::HookRecord(record)) => self.add_record(&record),
                 Ok(WatcherEvent::Hurried) => self.progress.hurry(),
@@ -426,6 +443,7 @@ impl WatcherThread {
         let writers = self.listing.writers(&self.work, processes);
         if self.listing.has_open_file || !writers.is_empty() || self.others.has_writers()? {
             self.writers.extend(writers);
+            self.check_open_file(&path);
             self.show_activity(self.progress.has_just_changed());
             return Ok(pause);
         }

@@ -85,6 +85,19 @@ impl CheckpointSaver<'_> {
         }
     }
 
+    /// Must be called before the first line of a further training is handled.
+    pub fn begin_training(&mut self, line: &MetricsLine) {
+        match &self.watched {
+            // The last checkpoint of the earlier training may not be complete yet.
+            Some(watched) => {
+                watched
+                    .watcher
+                    .begin_training(time_of(line, &self.metrics_path, watched.hook()))
+            }
+            None => self.last_files.begin_training(),
+        }
+    }
+
     /// Tells the watcher about a line, as the program has written it. `reports` must already have received the line.
     pub fn watch_line(&mut self, line: &MetricsLine, reports: &mut ReportReader<'_>) {
         let metric = &self.trial.spec.objective.metric;
@@ -174,6 +187,20 @@ impl CheckpointSaver<'_> {
         }
         for found in exit.map_or_else(|| watcher.take(), |exit| watcher.finish(exit)) {
             let folder = found.copy.parent().map(Path::to_owned);
+            if found.begins_training {
+                self.last_files.begin_training();
+            }
+            if found.has_earlier_trainings {
+                self.last_files.note_earlier_trainings();
+            }
+            let paired_value = match found.position {
+                PairedPosition::At(evaluation) if !self.trial.spec.objective.metric.is_empty() => {
+                    evaluation.value
+                }
+                _ => None,
+            };
+            self.last_files
+                .add_checkpoint(folder.as_ref().unwrap_or(&found.copy), paired_value);
             let Some((at, value)) = self.position_and_value(&found, reports) else {
                 folder.iter().for_each(|folder| delete(folder));
                 continue;

@@ -115,8 +115,16 @@ impl ProgramLaunch<'_> {
             .filter(|_| self.owns_folder())
         {
             let path = self.folder.work.join(name);
-            let parameters = parameters_json(&trial.begin.order.parameters);
-            let text = ParameterFile::read(&path).and_then(|file| file.with(&parameters));
+            let resume = trial
+                .begin
+                .resume
+                .as_ref()
+                .and(self.variables.0.get(RESUME));
+            let text = ParameterFile::read(&path).and_then(|file| {
+                let mut values = file.resume_values(resume.map(String::as_str));
+                values.extend(parameters_json(&trial.begin.order.parameters));
+                file.with(&values)
+            });
             let text = text.map_err(|problem| {
                 failed(
                     Failure::Unusable,

@@ -73,6 +73,9 @@ impl RunningProgram<'_> {
         let Some(as_written) = self.reports.check_line(line) else {
             return;
         };
+        if self.reports.begins_training(&as_written) {
+            self.saver.begin_training(&as_written);
+        }
         let mut corrected = as_written.clone();
         if let Some(value) = self.reports.add_line(&mut corrected) {
             self.saver.add_value(value, self.reports.is_at_rung());

@@ -14,6 +14,10 @@ use serde::{Deserialize, Serialize};
 const SENT: &str = "sent-files";
 const NAMES: &str = "checkpoint-names";
 const SAVED: &str = "saved-files";
+/// The files in the last checkpoint of each training, if the program has had several.
+const FINAL: &str = "final-files";
+/// The links from before the start of the program.
+const SENT_LINKS: &str = "sent-links";
 /// The paths in the working directory from which checkpoints were made. `bonfire.save` writes to this file, too.
 const SOURCES: &str = "saved-paths";
 /// The checkpoints of a program that have a manifest.
@@ -57,8 +61,23 @@ pub fn preloader_folder(spool: &Path, executor: u32) -> PathBuf {
 
 /// Must be called before the program starts.
 pub fn note_sent(spool: &Path) -> io::Result<()> {
-    let listing = postcard::to_stdvec(&list(&work_folder(spool))).map_err(io::Error::other)?;
-    fs::write(spool.join(SENT), listing)
+    let mut files = Listing::new();
+    let mut links = Listing::new();
+    for (name, entry) in entries(&work_folder(spool)) {
+        if entry.is_file() {
+            files.insert(name, stamp_of(&entry));
+        } else if entry.is_symlink() {
+            links.insert(name, stamp_of(&entry));
+        }
+    }
+    let write = |name, listing| {
+        fs::write(
+            spool.join(name),
+            postcard::to_stdvec(listing).map_err(io::Error::other)?,
+        )
+    };
+    write(SENT_LINKS, &links)?;
+    write(SENT, &files)
 }
 
 /// What [`note_sent`] has found; nothing if a crash has damaged its note. `None` if the program has not started in this member's folder.
@@ -179,6 +198,27 @@ pub fn saved_versions(spool: &Path) -> Vec<(Version, Option<u64>)> {
     json_lines(&spool.join(SAVED))
 }
 
+/// Notes the last files of a training, which no checkpoint of another training replaces.
+pub fn note_final(spool: &Path, versions: &[Version]) {
+    append(
+        &spool.join(FINAL),
+        &(serde_json::to_string(versions).unwrap_or_default() + "\n"),
+    );
+}
+
+/// What [`note_final`] has noted.
+pub fn final_versions(spool: &Path) -> BTreeSet<Version> {
+    json_lines::<Vec<Version>>(&spool.join(FINAL))
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// The symbolic links that [`note_sent`] has found, by relative path. `None` if the program has not started in this member's folder.
+pub fn sent_links(spool: &Path) -> Option<Listing> {
+    postcard::from_bytes(&fs::read(spool.join(SENT_LINKS)).ok()?).ok()
+}
+
 fn append(path: &Path, text: &str) {
     let file = File::options().create(true).append(true).open(path);
     // Without the note, the files are kept like any others.
@@ -187,20 +227,23 @@ fn append(path: &Path, text: &str) {
 
 /// The regular files below a folder. Links are not followed, since they may lead to large data or to other files of the worker.
 fn list(root: &Path) -> Listing {
+    let files = entries(root).filter(|(_, entry)| entry.is_file());
+    files.map(|(name, file)| (name, stamp_of(&file))).collect()
+}
+
+fn entries(root: &Path) -> impl Iterator<Item = (String, fs::Metadata)> {
     let mut walk = ignore::WalkBuilder::new(root);
     walk.standard_filters(false);
     walk.filter_entry(|entry| entry.file_name() != "__pycache__");
-    let files = walk.build().flatten().filter_map(|entry| {
-        let file = entry.metadata().ok().filter(fs::Metadata::is_file)?;
+    walk.build().flatten().filter_map(move |entry| {
         let name = entry
             .path()
             .strip_prefix(root)
             .ok()?
             .to_string_lossy()
             .into_owned();
-        Some((name, stamp_of(&file)))
-    });
-    files.collect()
+        Some((name, entry.metadata().ok()?))
+    })
 }
 
 /// The size of a file, and the time of its last change in nanoseconds.

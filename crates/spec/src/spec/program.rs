@@ -115,6 +115,9 @@ pub struct Program {
     /// The operator's limit for an interactive job with idle GPUs and no input. Only the coordinator sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_limit: Option<super::Millis>,
+    /// The folder from which `archive` was packed. What Python would import from there, a trial imports from its copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project_folder: Option<String>,
 }
 
 /// The working directory of the processes that run one trial on one machine.
@@ -147,6 +150,7 @@ impl Program {
     /// Takes what was added to the program of a sweep when it was submitted, or later.
     pub fn complete_from(&mut self, stored: &Program) {
         self.archive = stored.archive;
+        self.project_folder.clone_from(&stored.project_folder);
         self.account = stored.account.clone();
         self.runs_once = stored.runs_once;
         if let Some((own, stored)) = self

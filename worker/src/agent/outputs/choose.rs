@@ -208,7 +208,7 @@ fn importance_rank(name: &str) -> u8 {
     }
 }
 
-fn compile_patterns(patterns: &[String], problems: &mut Vec<String>) -> Gitignore {
+pub(super) fn compile_patterns(patterns: &[String], problems: &mut Vec<String>) -> Gitignore {
     let mut builder = GitignoreBuilder::new(".");
     for pattern in patterns {
         let line = pattern

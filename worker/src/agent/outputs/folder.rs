@@ -181,7 +181,7 @@ impl AttemptFolders {
     ///
     /// Returns folders that are out of the way, and that [`empty_trash`] must still remove.
     pub(super) fn delete(&self, permits: &DeletionPermits) -> io::Result<Vec<PathBuf>> {
-        let staying: BTreeSet<PathBuf> = self
+        let mut staying: BTreeSet<PathBuf> = self
             .list()
             .into_iter()
             .filter(|file| !permits.cover(file))
@@ -192,6 +192,7 @@ impl AttemptFolders {
             return self.set_aside().map(|()| Vec::new());
         }
         if !staying.is_empty() {
+            staying.extend(self.links().keys().map(|name| self.work().join(name)));
             // The files at the top of the attempt's folder are metadata, and `work` may be a link. The next listing needs both.
             let inner = entries(&self.trial)
                 .filter(|path| !path.is_symlink())

@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use bonfire_domain::outputs::{RankPart, is_credentials};
+use bonfire_domain::outputs::{Links, RankPart, is_credentials, link_target};
 use bonfire_runtime::protocol::spool::{
     CHUNKS_PREFIX, HOME, RIVAL, SAVES, SHARDS, Version, checkpoint_names, checkpoint_sources,
-    guest_lock, saved_versions, sent_files, stamp_of, work_folder,
+    final_versions, guest_lock, saved_versions, sent_files, stamp_of, work_folder,
 };
 
 use super::folder::AttemptFolders;
@@ -20,7 +20,7 @@ const RANK_PREFIX: &str = "rank-";
 /// Stands for `..` in the names of artifacts.
 const PARENT: &str = "parent";
 /// The trials of `bonfire.tune` have this folder in their working directory, and the caller's folders in `MIRROR` beside it.
-const FUNCTION_FOLDER: &str = ".bonfire-function";
+pub(super) const FUNCTION_FOLDER: &str = ".bonfire-function";
 const MIRROR: &str = "mirror";
 /// Beside a shared working directory, `bonfire.save` has folders here in which the ranks wait for each other.
 const BARRIER_FOLDER: &str = "meetings";
@@ -117,16 +117,22 @@ impl AttemptFolders {
         entries(&self.spool).filter_map(read).collect()
     }
 
+    /// The working directory.
+    pub(super) fn work(&self) -> PathBuf {
+        // `bonfire.tune` may move the working directory into the mirror, and leave a link.
+        let link = fs::read_link(work_folder(&self.trial))
+            .ok()
+            .filter(|to| to.starts_with(MIRROR));
+        link.map_or_else(|| work_folder(&self.trial), |to| self.trial.join(to))
+    }
+
     /// The new and changed files in the working directory and beside it.
     fn files_in_trial_folder(&self) -> Vec<OutputFile> {
         let Some(sent) = sent_files(&self.spool) else {
             return Vec::new();
         };
-        // `bonfire.tune` may move the working directory into the mirror, and leave a link.
-        let link = fs::read_link(work_folder(&self.trial))
-            .ok()
-            .filter(|to| to.starts_with(MIRROR));
-        let work = link.map_or_else(|| work_folder(&self.trial), |to| self.trial.join(to));
+
+        let work = self.work();
         let mut files = walk(&work, "", &|_| false);
         files.retain(|file| sent.get(&file.name) != Some(&(file.bytes, file.modified)));
         // A function that ends in order links the files that it has written in the mirror into the working directory.
@@ -155,6 +161,17 @@ impl AttemptFolders {
         let mut saved = saved_versions(&self.spool);
         saved.sort_by_key(|(_, step)| *step);
         let saved: BTreeMap<_, _> = saved.into_iter().collect();
+        let finals = final_versions(&self.spool);
+        let links = if saved.is_empty() {
+            Links::new()
+        } else {
+            self.links()
+        };
+        let linked: BTreeSet<PathBuf> = links
+            .iter()
+            .filter_map(|(name, target)| Some(link_target(name, target)?.into()))
+            .filter(|target| sources.contains(target))
+            .collect();
         for file in files
             .iter_mut()
             .filter(|file| file.role == OutputRole::Other)
@@ -164,9 +181,14 @@ impl AttemptFolders {
             // A copy in another place, such as `best/model.pt`, may have the same version. The program wants that file to outlast the
             // checkpoint.
             let is_source = path.ancestors().any(|above| sources.contains(above));
+            // So does a link such as `best.pt`, and the end of a training. With `keep`, the spec itself says which files stay.
+            let outlasts = self.record.keep.is_none()
+                && (finals.contains(&file.version())
+                    || path.ancestors().any(|above| linked.contains(above)));
             file.role = match saved.get(&file.version()).filter(|_| is_source) {
                 // The file is also in a checkpoint. But that checkpoint has another value, so the fleet may delete it.
                 _ if path.starts_with(RIVAL) => OutputRole::PossiblyBest,
+                Some(_) if outlasts => OutputRole::Other,
                 Some(Some(step)) => OutputRole::Saved(*step),
                 Some(None) => OutputRole::Shared,
                 None if file.name.split('/').any(|part| names.contains(part)) => {
@@ -261,7 +283,7 @@ pub(super) fn walk(
 }
 
 /// Virtual environments count as caches.
-fn is_cache(folder: &Path, inner: &[PathBuf]) -> bool {
+pub(super) fn is_cache(folder: &Path, inner: &[PathBuf]) -> bool {
     let is_marker = |path: &PathBuf| {
         ["CACHEDIR.TAG", "pyvenv.cfg", "conda-meta"]
             .iter()

@@ -1,14 +1,17 @@
 //! Stores the outputs of one folder under the fleet's policy, and tells the coordinator about the files that were not stored.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::cluster::{NOT_KEPT_NOTES_MAX, list_names, not_kept_note};
-use bonfire_domain::outputs::{AttemptFacts, Delivery, FileSet, OutputPolicy, Writer};
+use bonfire_domain::outputs::{
+    AttemptFacts, Delivery, FileSet, Links, OutputPolicy, REPLACED_NOTE, Writer, link_target,
+};
 use bonfire_launch::secrets::secrets_of;
 use bonfire_runtime::machine::clock;
+use bonfire_runtime::protocol::spool::checkpoint_sources;
 
 use super::calls::{deliver, request_policy};
 use super::choose::{OutputDecision, SelectionRules};
@@ -118,6 +121,7 @@ impl FolderStoreTask<'_> {
             delivery.deleted.extend(is_loss.then(|| note.clone()));
             self.messages.push(note);
         }
+        self.note_replaced(&deleted, facts);
         delivery.left = self.notes_on(&left);
         delivery.parts = self.folder.rank_parts().into_values().collect();
         // An empty delivery says that a lost worker had nothing, or that nothing is left any more.
@@ -135,6 +139,31 @@ impl FolderStoreTask<'_> {
         }
         self.messages.extend(delivery.left);
         Ok(())
+    }
+
+    fn note_replaced(&mut self, deleted: &[(OutputFile, Permission)], facts: &AttemptFacts) {
+        let sources = checkpoint_sources(&self.folder.spool);
+        let replaced = deleted.iter().filter(|(file, permission)| {
+            Permission::by_checkpoint_keep(file.role, facts) == Some(*permission)
+        });
+        // A checkpoint may be a folder with many files.
+        let checkpoints: BTreeSet<_> = replaced
+            .map(|(file, _)| Path::new(&file.name))
+            .map(|path| {
+                path.ancestors()
+                    .find(|above| sources.contains(*above))
+                    .unwrap_or(path)
+            })
+            .collect();
+        match checkpoints.len() {
+            0 => {}
+            1 => self
+                .messages
+                .push(format!("1 replaced checkpoint was {REPLACED_NOTE}")),
+            count => self
+                .messages
+                .push(format!("{count} replaced checkpoints were {REPLACED_NOTE}")),
+        }
     }
 
     /// The outputs without a permit.
@@ -223,6 +252,25 @@ impl FolderStoreTask<'_> {
         let mut delivery = Delivery::new(self.writer.clone());
         let mut uploaded = Vec::new();
         let mut since = Instant::now();
+        let folder = self.folder.clone();
+        // A folder whose other files the fleet refuses comes here again and again.
+        let is_repeat = folder.record.since.is_some();
+        let mut links = if is_repeat {
+            Links::new()
+        } else {
+            blocking(move || folder.links()).await
+        };
+        let outward: Vec<_> = links
+            .iter()
+            .filter(|(name, target)| link_target(name, target).is_none())
+            .map(|(name, _)| name.clone())
+            .collect();
+        if !outward.is_empty() {
+            self.messages.push(format!(
+                "these links lead out of the outputs, so only their targets' names are stored: {}",
+                list_names(&outward)
+            ));
+        }
         for (is_large, mut files) in [(false, sets.usual), (true, sets.large)] {
             let single = files.extract_if(.., |file| file.bytes <= policy.blob_bytes_max);
             let single: Vec<OutputFile> = single.take(ENTRIES_MAX.min(entries_left)).collect();
@@ -248,9 +296,13 @@ impl FolderStoreTask<'_> {
                     since = Instant::now();
                 }
             }
-            if !files.is_empty() {
+            if !files.is_empty() || !links.is_empty() {
                 let refused = uploader
-                    .add_packed(files.clone(), file_set_of(&mut delivery, is_large))
+                    .add_packed(
+                        files.clone(),
+                        std::mem::take(&mut links),
+                        file_set_of(&mut delivery, is_large),
+                    )
                     .await?;
                 let paths: BTreeSet<&PathBuf> =
                     refused.iter().map(|(file, _)| &file.path).collect();

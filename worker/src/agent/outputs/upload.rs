@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::outputs::{FileManifest, FileSet, ManifestFile, PackedFiles};
+use bonfire_domain::outputs::{FileManifest, FileSet, Links, ManifestFile, PackedFiles};
 use bonfire_launch::secrets::has_secret;
 use tokio::sync::mpsc;
 
@@ -57,6 +57,7 @@ impl OutputUploader {
     pub async fn add_packed(
         &self,
         files: Vec<OutputFile>,
+        links: Links,
         set: &mut FileSet,
     ) -> Result<RefusedFiles, FetchError> {
         let (sender, mut full_chunks) = mpsc::channel(1);
@@ -73,12 +74,21 @@ impl OutputUploader {
         let list = FileManifest {
             chunks: chunks?,
             files,
+            links: links
+                .into_iter()
+                .filter(|(_, target)| {
+                    self.secrets
+                        .as_deref()
+                        .is_some_and(|secrets| !has_secret(target, secrets))
+                })
+                .map(|(name, target)| (format!("{}{name}", self.prefix), target))
+                .collect(),
         };
-        if !list.files.is_empty() {
+        if !list.files.is_empty() || !list.links.is_empty() {
             let manifest = self.fetcher.upload_bytes(list.encode()).await?;
             set.packed = Some(PackedFiles {
                 manifest,
-                files: list.files.len() as u32,
+                files: list.files.len().max(1) as u32,
                 chunks: list.chunks,
             });
         }

@@ -89,7 +89,7 @@ pub fn only_in_plan(
             return Vec::new();
         }
         for piece in pieces(argument, |name| parameters.contains_key(name)) {
-            if let Piece::Parameter(name) | Piece::Flag { name, .. } = piece {
+            if let Piece::Parameter(name) | Piece::Python(name) | Piece::Flag { name, .. } = piece {
                 names.retain(|other| *other != name);
             }
         }

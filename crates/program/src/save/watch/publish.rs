@@ -85,6 +85,7 @@ impl WatcherThread {
             .iter()
             .map(|best| &best.0)
             .chain(waiting)
+            .chain(&self.trainings.finals)
             .map(PathBuf::as_path)
             .collect();
         let is_announced = self.announced_save().is_some();
@@ -108,7 +109,7 @@ impl WatcherThread {
                 UnpairedCheckpoint {
                     mut copy,
                     mut origin,
-                    versions,
+                    mut versions,
                     ..
                 },
                 pair,
@@ -116,6 +117,10 @@ impl WatcherThread {
             else {
                 continue;
             };
+            let pair = self.without_doubtful_value(timing, pair);
+            let begins_training =
+                self.trainings
+                    .add_save(&origin.path, timing, pair, &self.progress.timeline);
             let folder = copy.0.parent().unwrap_or(&copy.0).to_owned();
             if self.progress.timeline.has_objective {
                 if let PairedPosition::At(ReportedEvaluation {
@@ -137,6 +142,11 @@ impl WatcherThread {
                     Some(candidate)
                 });
             }
+            match self.trainings.add_missing(&self.work, &folder) {
+                Ok(added) => versions.extend(added),
+                Err(error) => self.log(&error),
+            }
+            origin.finals.clone_from(&self.trainings.finals);
             let timeline = &self.progress.timeline;
             origin.best = self.best.clone();
             origin.delays = self.progress.delays();
@@ -157,6 +167,8 @@ impl WatcherThread {
                 position: pair.position,
                 start: timing.start,
                 is_last,
+                begins_training,
+                has_earlier_trainings: !origin.finals.is_empty(),
             });
         }
     }

@@ -14,7 +14,7 @@ const EVENTS_MAX: usize = 100_000;
 /// How late a line may be read if no pipe or buffer holds it back. No epoch is taken to be shorter.
 pub(super) const DELAY_MAX: Duration = Duration::from_millis(250);
 /// How long a checkpoint waits for a printed value to appear in the output. A filter may have removed the line.
-const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(30);
+pub(super) const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A report of the objective. Without an objective, any line with a metric or a position.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -51,6 +51,8 @@ pub(super) struct TrainingTimeline {
     /// Printed lines that have a new epoch or step, and no metric.
     pub headings: EventTimes,
     pub asides: EventTimes,
+    /// When the epochs have begun again.
+    pub trainings: EventTimes,
     pub loads: EventTimes,
     /// Values and headings as the hook has seen them, ahead of the output.
     pub reports: EventTimes,
@@ -171,6 +173,10 @@ impl TrainingTimeline {
                 .filter(|count| *count > 0)
                 .or(self.usual_values);
         }
+    }
+
+    pub fn last_step_before(&self, time: Duration) -> Option<Duration> {
+        Some(self.steps.iter().rfind(|step| step.0 <= time)?.0)
     }
 
     pub fn step_count(&self) -> u64 {

@@ -4,7 +4,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-const EDITABLE: &str = include_str!("editable.py");
+use bonfire_launch::python::EDITABLE;
+
 /// Python reads `.pth` files in name order. This prefix sorts bonfire's files after the files of the packages.
 const LAST_PTH: &str = "zzz_bonfire";
 

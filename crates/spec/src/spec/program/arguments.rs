@@ -23,6 +23,8 @@ pub enum Piece<'a> {
     Text(&'a str),
     /// The value of this parameter.
     Parameter(&'a str),
+    /// `{name|python}`: the same, as Python's `str` spells the value.
+    Python(&'a str),
     /// `{name?on}` or `{name?on:off}`: a text that depends on whether the parameter is true.
     Flag {
         name: &'a str,
@@ -119,6 +121,12 @@ fn placeholder(inside: &str, is_parameter: impl Fn(&str) -> bool) -> Option<Piec
     if is_plain_name(inside) || is_parameter(inside) {
         return Some(Piece::Parameter(inside));
     }
+    if let Some(name) = inside
+        .strip_suffix("|python")
+        .filter(|name| is_parameter(name))
+    {
+        return Some(Piece::Python(name));
+    }
     let (name, texts) = inside.split_once('?')?;
     let (on, off) = texts.split_once(':').unwrap_or((texts, ""));
     // Shells and JavaScript also have question marks in braces, but hardly before an option.
@@ -192,7 +200,7 @@ fn problem(
     let hint = |name: &str| suggest::hint(name, names.iter().copied());
     match piece {
         Piece::Text(_) | Piece::Parameter(SEED) => None,
-        Piece::Parameter(name) if names.contains(name) => None,
+        Piece::Parameter(name) | Piece::Python(name) if names.contains(name) => None,
         Piece::Parameter(super::here::TRIAL) if spec.program.iter().any(|program| program.here.is_some()) => None,
 Piece::Parameter(key) if key.starts_with(INPUTS) => spec.step.unknown_input(key),
         Piece::Parameter(EPOCHS) => (!spec.has_planned_length())
@@ -208,7 +216,7 @@ Piece::Parameter(key) if key.starts_with(INPUTS) => spec.step.unknown_input(key)
             format!("{{{name}?...}} needs a parameter with values: [true, false]; write {{{name}}} for its value")
         }),
         Piece::Flag { name: RESUME, .. } => None,
-        Piece::Flag { name, .. } => Some(format!("{name} is not a parameter of this search{}", hint(name))),
+        Piece::Flag { name, .. } | Piece::Python(name) => Some(format!("{name} is not a parameter of this search{}", hint(name))),
     }
 }
 
@@ -236,7 +244,7 @@ mod tests {
             .into_iter()
             .map(|piece| match piece {
                 Piece::Text(text) => text.to_owned(),
-                Piece::Parameter(name) => format!("<{name}>"),
+                Piece::Parameter(name) | Piece::Python(name) => format!("<{name}>"),
                 Piece::Flag { name, on, off } => format!("<{name}|{on}|{off}>"),
             });
         assert_eq!(shown.collect::<String>(), expected, "{argument}");

@@ -160,7 +160,7 @@ impl Program {
                 Piece::Parameter(name) => {
                     self.here.is_none() || !(*name == TRIAL || is_parameter(name))
                 }
-                Piece::Flag { .. } => true,
+                Piece::Flag { .. } | Piece::Python(_) => true,
             })
     }
 }

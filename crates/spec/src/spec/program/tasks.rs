@@ -87,7 +87,7 @@ fn differs(text: &str, tasks: &[Assignment]) -> bool {
 fn fill(text: &str, task: &Assignment) -> String {
     let part = |piece| match piece {
         Piece::Text(text) => text.to_owned(),
-        Piece::Parameter(name) => task
+        Piece::Parameter(name) | Piece::Python(name) => task
             .get(name)
             .map_or_else(|| name.to_owned(), ToString::to_string),
         Piece::Flag { .. } => String::new(),

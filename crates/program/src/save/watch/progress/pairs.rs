@@ -17,7 +17,7 @@ pub(super) struct EndedSave {
 
 impl SaveTracker {
     /// The timing of the pending save.
-    pub(super) fn timing(&self) -> Option<SaveTiming> {
+    pub fn timing(&self) -> Option<SaveTiming> {
         let seen = self.save.as_ref().map(|save| SaveTiming {
             start: save.start,
             end: save.end,

@@ -1,27 +1,45 @@
-//! What one run of a command has shown: its output, and the notes of `bonfire_survey.py`. No I/O.
+//! What one run of a command has shown: its output, and the notes of `bonfire_survey.py`. `init` and the rehearsal
+//! judge by this evidence. Only `contents` does I/O.
+
+pub mod checkpoints;
+pub mod contents;
+pub mod metrics;
+pub mod names;
+pub mod printed;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
 
 use bonfire_client::text;
 use serde::Deserialize;
 use serde_json::Value;
+
+use self::names::Hyperparameter;
 
 /// Of a longer output, only the end counts.
 const LINES_MAX: usize = 50_000;
 const LINE_CHARS_MAX: usize = 1_000;
 
 #[derive(Default)]
-pub(super) struct Survey {
-    pub lines: VecDeque<String>,
-    /// By channel and name: the last value, and the numbers of optimiser steps at which there was one.
-    pub values: BTreeMap<(String, String), (String, BTreeSet<u64>)>,
+pub struct Survey {
+    pub lines: VecDeque<Line>,
+    output_bytes: u64,
+    /// The size of the output at each optimiser step that has followed new output.
+    step_offsets: BTreeSet<u64>,
+    /// By channel and name: each value, after the number of optimiser steps before it.
+    pub values: BTreeMap<(String, String), Vec<(u64, f64)>>,
+    /// The working directory.
+    pub folder: PathBuf,
+    /// Some bytes of the weights, by the number of optimiser steps.
+    samples: BTreeMap<u64, Vec<Vec<u8>>>,
+    /// Whether the script waits before an optimiser step, as it was asked to.
+    pub is_halted: bool,
     pub settings: Vec<Setting>,
     /// By path, which is relative if it is in the copy.
     pub written: BTreeMap<String, Written>,
     pub read: BTreeSet<String>,
     pub variables: BTreeSet<String>,
-    /// The learning rate with which the first optimiser was made.
-    pub rate: Option<f64>,
+    pub first_step: Option<FirstStep>,
     pub gpus: u32,
     /// The first step after the last write.
     pub steps: u64,
@@ -29,29 +47,50 @@ pub(super) struct Survey {
     pub own_saves: usize,
 }
 
+pub struct Line {
+    pub text: String,
+    /// The size of the output up to the line's end.
+    end: u64,
+}
+
+#[derive(Deserialize)]
+pub struct FirstStep {
+    used: BTreeMap<Hyperparameter, Vec<f64>>,
+    /// Whether the optimiser has loaded a state.
+    pub has_state: bool,
+}
+
 #[derive(Clone, Default)]
-pub(super) struct Written {
+pub struct Written {
     /// The number of optimiser steps at each write.
     pub steps: Vec<u64>,
     /// Whether a library has saved tensors to it, whatever its name is.
     pub is_weights: bool,
     /// Whether its last version has got another name.
     pub is_moved: bool,
+    /// False for a file that was only found after the run. The time of its write is unknown.
+    pub is_announced: bool,
+    is_just_opened: bool,
 }
 
 #[derive(Clone, Deserialize)]
-pub(super) struct Setting {
+pub struct Setting {
     pub name: String,
     pub value: Value,
     pub way: Way,
     /// How a command names it, the usual spelling first. For [`Way::File`], the path.
     pub flags: Vec<String>,
+    #[serde(default)]
+    pub help: String,
+    /// Whether an argument such as a subcommand would take this option, if the option came last.
+    #[serde(default)]
+    pub is_early: bool,
 }
 
 /// How a setting reaches the script, the most certain way first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Way {
+pub enum Way {
     /// Options of argparse, with a value and without one.
     Option,
     Switch,
@@ -62,6 +101,8 @@ pub(super) enum Way {
     Configure,
     Wandb,
     File,
+    /// A plain argument, whose index is in `flags`.
+    Position,
 }
 
 #[derive(Deserialize)]
@@ -77,15 +118,70 @@ enum SurveyNote {
     },
     Read(String),
     Variable(String),
-    Rate(f64),
+    FirstStep(FirstStep),
+    StepAfter(u64),
+    Samples(u64, Vec<Vec<u8>>),
+    Folder(PathBuf),
+    Halted(bool),
     Gpus(u32),
     Steps(u64),
     OwnSave(serde::de::IgnoredAny),
 }
 
+impl Setting {
+    pub fn number(name: &str, value: f64, way: Way, flag: &str) -> Setting {
+        Setting {
+            name: name.to_owned(),
+            value: value.into(),
+            way,
+            flags: vec![flag.to_owned()],
+            help: String::new(),
+            is_early: false,
+        }
+    }
+}
+
 impl Survey {
+    /// The values that the training has worked with. Empty if none was seen.
+    pub fn used(&self, kind: Hyperparameter) -> &[f64] {
+        self.first_step
+            .as_ref()
+            .and_then(|step| step.used.get(&kind))
+            .map_or(&[], Vec::as_slice)
+    }
+
+    /// PyTorch 2.6 has made `weights_only` the default, so many older scripts cannot load their own checkpoints.
+    pub fn has_refused_pickle(&self) -> bool {
+        self.lines
+            .iter()
+            .any(|line| line.text.contains("Weights only load failed"))
+    }
+
+    /// The line that says best why the script has failed.
+    pub fn error_line(&self) -> &str {
+        const LAST_LINES: usize = 20;
+        let mut last = self.lines.iter().rev().take(LAST_LINES);
+        last.find(|line| line.text.contains("Error: "))
+            .or(self.lines.back())
+            .map_or("", |line| &line.text)
+    }
+
+    /// A number that two lines share if no optimiser step was between them.
+    fn moment_of(&self, line: usize) -> u64 {
+        if self.first_step.is_none() || self.step_offsets.is_empty() {
+            return line as u64;
+        }
+        self.step_offsets
+            .range(self.lines[line].end..)
+            .next()
+            .copied()
+            .unwrap_or(u64::MAX)
+    }
+
     /// Keeps what patterns in `metrics` would see: the last state of the line, without colours.
-    pub fn add_line(&mut self, line: &str) {
+    pub fn add_line(&mut self, bytes: &[u8]) {
+        self.output_bytes += bytes.len() as u64;
+        let line = String::from_utf8_lossy(bytes.trim_ascii_end());
         let last = text::log_line(
             line.rsplit('\r')
                 .find(|state| !state.trim().is_empty())
@@ -100,8 +196,10 @@ impl Survey {
         if !plain.trim().is_empty() {
             self.lines
                 .drain(..self.lines.len().saturating_sub(LINES_MAX));
-            self.lines
-                .push_back(plain.trim_end().chars().take(LINE_CHARS_MAX).collect());
+            self.lines.push_back(Line {
+                text: plain.trim_end().chars().take(LINE_CHARS_MAX).collect(),
+                end: self.output_bytes,
+            });
         }
     }
 
@@ -113,12 +211,12 @@ impl Survey {
             SurveyNote::Value(channel, name, value, steps) => {
                 let known = self.values.entry((channel, name)).or_default();
                 // Without an optimiser, each value counts.
-                known.1.insert(if self.rate.is_some() {
+                let moment = if self.first_step.is_some() {
                     steps
                 } else {
-                    known.1.len() as u64
-                });
-                known.0 = value;
+                    u64::MAX - known.len() as u64
+                };
+                known.extend(value.parse().ok().map(|value| (moment, value)));
             }
             SurveyNote::Setting(setting) => {
                 // A script may parse its arguments again, with defaults from a file.
@@ -131,13 +229,24 @@ impl Survey {
                 steps,
                 is_weights,
                 source,
-            } => self.add_write(&path, steps, is_weights, source.as_deref()),
+            } => {
+                self.add_write(&path, steps, is_weights, source.as_deref());
+                self.written
+                    .entry(path)
+                    .and_modify(|file| file.is_announced = true);
+            }
             SurveyNote::Read(path) if !self.written.contains_key(&path) => {
                 _ = self.read.insert(path)
             }
             SurveyNote::Read(_) => {}
             SurveyNote::Variable(name) => _ = self.variables.insert(name),
-            SurveyNote::Rate(rate) => self.rate = self.rate.or(Some(rate)),
+            SurveyNote::FirstStep(step) => _ = self.first_step.get_or_insert(step),
+            SurveyNote::StepAfter(bytes) => _ = self.step_offsets.insert(bytes),
+            SurveyNote::Samples(steps, samples) => {
+                self.samples.entry(steps).or_default().extend(samples)
+            }
+            SurveyNote::Folder(folder) => self.folder = folder,
+            SurveyNote::Halted(is_halted) => self.is_halted = is_halted,
             SurveyNote::Gpus(count) => self.gpus = count,
             SurveyNote::Steps(steps) => self.steps = steps,
             SurveyNote::OwnSave(_) => self.own_saves += 1,
@@ -166,7 +275,11 @@ impl Survey {
         }
         for (path, is_weights) in new {
             let file = self.written.entry(path).or_default();
-            file.steps.push(steps);
+            // A script may open a file, and then pass it to a library.
+            if !(is_weights && source.is_none() && file.is_just_opened) {
+                file.steps.push(steps);
+            }
+            file.is_just_opened = !is_weights;
             file.is_weights = file.is_weights || is_weights;
             file.is_moved = false;
         }

@@ -1,0 +1,81 @@
+//! Finds the symbolic links that a program has made in its working directory.
+
+use std::fs;
+use std::path::Path;
+
+use bonfire_domain::cluster::check_artifact_name;
+use bonfire_domain::outputs::{FILES_MAX, Links, link_target};
+use bonfire_runtime::protocol::spool::{sent_links, stamp_of, work_folder};
+
+use super::AttemptFolders;
+use super::choose::compile_patterns;
+use super::list::{FUNCTION_FOLDER, is_cache};
+
+impl AttemptFolders {
+    pub(super) fn links(&self) -> Links {
+        let Some(sent) = sent_links(&self.spool) else {
+            return Links::new();
+        };
+        let work = self.work();
+        // Unlike `work`, this is the path that the program has seen, also after the folder was set aside.
+        let seen_work = fs::read_link(work_folder(&self.spool)).unwrap_or_else(|_| work.clone());
+        // `bonfire.tune` makes links to its caller's files.
+        let is_function = work.join(FUNCTION_FOLDER).exists();
+        let keep = self
+            .record
+            .keep
+            .as_ref()
+            .map(|patterns| compile_patterns(patterns, &mut Vec::new()));
+        let read = |path: &Path| {
+            let name = path.strip_prefix(&work).ok()?.to_str()?;
+            let target = fs::read_link(path).ok()?;
+            let target = match target.strip_prefix(&seen_work) {
+                Ok(within) => relative_target(name, within)?,
+                Err(_) => target.to_str()?.to_owned(),
+            };
+            let is_output = sent.get(name) != Some(&stamp_of(&path.symlink_metadata().ok()?))
+                && keep
+                    .as_ref()
+                    .is_none_or(|keep| keep.matched_path_or_any_parents(name, false).is_ignore())
+                && check_artifact_name(name).is_ok()
+                && (!is_function || link_target(name, &target).is_some());
+            is_output.then(|| (name.to_owned(), target))
+        };
+        let mut links = Links::new();
+        let mut folders = vec![work.clone()];
+        while let Some(folder) = folders.pop() {
+            let entries: Vec<_> = fs::read_dir(&folder)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .collect();
+            if folder != work
+                && is_cache(
+                    &folder,
+                    &entries.iter().map(fs::DirEntry::path).collect::<Vec<_>>(),
+                )
+            {
+                continue;
+            }
+            for entry in entries {
+                match entry.file_type() {
+                    Ok(kind) if kind.is_dir() => folders.push(entry.path()),
+                    Ok(kind) if kind.is_symlink() && links.len() < FILES_MAX => {
+                        links.extend(read(&entry.path()))
+                    }
+                    _ => {}
+                }
+            }
+        }
+        links
+    }
+}
+
+/// The way from a link to its target. Both are relative to the working directory.
+fn relative_target(name: &str, target: &Path) -> Option<String> {
+    let mut above = Path::new(name).ancestors().skip(1).enumerate();
+    let way = above.find_map(|(levels, folder)| {
+        Some("../".repeat(levels) + target.strip_prefix(folder).ok()?.to_str()?)
+    })?;
+    Some(if way.is_empty() { ".".to_owned() } else { way })
+}
