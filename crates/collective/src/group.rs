@@ -7,6 +7,7 @@ use std::net::TcpListener;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+pub use self::reduce::chunks;
 use crate::exchange::{GroupError, Header, Incoming, Outgoing, exchange};
 use crate::handshake::{accept, connect_to};
 use crate::identity::{Identity, Member};

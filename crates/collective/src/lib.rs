@@ -18,7 +18,7 @@ mod tree;
 
 pub use division::{Division, StepTimes};
 pub use exchange::GroupError;
-pub use group::{Group, Phase, Sums};
+pub use group::{Group, Phase, Sums, chunks};
 pub use identity::{Identity, Member};
 pub use membership::Membership;
 pub use tree::{Part, ReduceError, Tree, reduce_tree};

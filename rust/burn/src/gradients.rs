@@ -2,15 +2,19 @@
 //!
 //! Each process has its own random `ParamId`s, so tensors are matched by the order in which a visitor meets them.
 
+mod flat;
+mod mean;
+mod on_cpu;
+mod on_gpu;
 mod statistics;
 
-use std::collections::HashMap;
-
 use bonfire_trial::{Batch, Error, Group, Result, Shard, Trial};
-use burn::module::{Module, ModuleMapper, ModuleVisitor, Param, ParamId};
+use burn::module::{Module, ModuleMapper, Param};
 use burn::optim::GradientsParams;
-use burn::tensor::{Tensor, TensorData};
+use burn::tensor::{Device, Tensor, TensorData};
 
+pub(crate) use self::flat::upload;
+pub(crate) use self::mean::GradientMean;
 pub(crate) use self::statistics::{RunningStatistics, apply_pending_update};
 
 /// Gives a new model the weights of the first worker. Call this with one worker, too: burn otherwise draws the weights when they are first
@@ -90,125 +94,31 @@ pub fn gradients<M: Module>(
         apply_pending_update(model);
         return gradients;
     }
-    // The vector begins with the changes of the statistics.
     let statistics = RunningStatistics::of(model);
-    let mut length = PackedLengthCounter(statistics.length());
-    model.visit(&mut length);
-    let mut buffer = group.take_buffer();
-    let mut memory = TensorMemory::new();
-    let mean = group.sum(batch, length.0, |shard| {
-        memory.clear();
+    let mut mean = GradientMean::new(model, statistics.length(), group)?;
+    for shard in &batch.shards {
         let gradients = backward(shard)?;
-        let weight = Group::weight(batch, shard);
-        let mut values = std::mem::take(&mut buffer);
-        statistics.take_changes(model, &mut values);
-        values.iter_mut().for_each(|change| *change *= weight);
-        memory = pack(model, gradients, weight, &mut values);
-        Ok(values)
-    })?;
-    let (changes, values) = mean.split_at(statistics.length());
-    statistics.apply(model, changes);
-    let gradients = unpack(model, values, memory);
-    group.keep_buffer(mean);
+        mean.add(
+            model,
+            gradients,
+            statistics.take_changes(model),
+            batch,
+            shard,
+        )?;
+    }
+    let (gradients, changes) = mean.finish(model, group)?;
+    if let Some(changes) = changes {
+        statistics.apply(model, changes);
+    }
     Ok(gradients)
 }
 
-/// The memory of the gradients that were packed. The mean is unpacked into that memory.
-pub(crate) type TensorMemory = HashMap<ParamId, Vec<f32>>;
-
-/// Appends a flag (0 for no gradient) and the gradient for each trained tensor. The flag is needed because an optimiser skips a tensor
-/// without a gradient, but not a tensor whose gradient is zero.
-pub(crate) fn pack(
-    model: &impl Module,
-    gradients: GradientsParams,
-    weight: f32,
-    values: &mut Vec<f32>,
-) -> TensorMemory {
-    let mut length = PackedLengthCounter(0);
-    model.visit(&mut length);
-    values.reserve_exact(length.0);
-    let mut packer = GradientPacker {
-        gradients,
-        weight,
-        values,
-        memory: TensorMemory::new(),
-    };
-    model.visit(&mut packer);
-    packer.memory
-}
-
-pub(crate) fn unpack(model: &impl Module, values: &[f32], memory: TensorMemory) -> GradientsParams {
-    let mut unpacker = GradientUnpacker {
-        gradients: GradientsParams::new(),
-        values,
-        memory,
-    };
-    model.visit(&mut unpacker);
-    unpacker.gradients
-}
-
-/// Adds up how many values a model's gradients take in the flat vector that the workers average.
-struct PackedLengthCounter(usize);
-
-impl ModuleVisitor for PackedLengthCounter {
-    fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
-        self.0 += packed_length(param);
-    }
-}
-
-/// Appends a model's gradients to the flat vector.
-struct GradientPacker<'a> {
-    gradients: GradientsParams,
-    weight: f32,
-    values: &'a mut Vec<f32>,
-    memory: TensorMemory,
-}
-
-impl ModuleVisitor for GradientPacker<'_> {
-    fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
-        let end = self.values.len() + packed_length(param);
-        if param.is_require_grad()
-            && let Some(gradient) = self.gradients.remove::<D>(param.id)
-        {
-            let weight = self.weight;
-            let gradient = read(gradient);
-            self.values.push(weight);
-            self.values
-                .extend(gradient.iter().map(|value| value * weight));
-            self.memory.insert(param.id, gradient);
-        }
-        self.values.resize(end, 0.0);
-    }
-}
-
-/// Reads a model's gradients back from the flat vector.
-struct GradientUnpacker<'a> {
-    gradients: GradientsParams,
-    values: &'a [f32],
-    memory: TensorMemory,
-}
-
-impl ModuleVisitor for GradientUnpacker<'_> {
-    fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
-        if let Some([presence, gradient @ ..]) = self.values.split_off(..packed_length(param))
-            && *presence != 0.0
-        {
-            let mut values = self.memory.remove(&param.id).unwrap_or_default();
-            gradient.clone_into(&mut values);
-            self.gradients.register(
-                param.id,
-                tensor_like(&param.val().without_autodiff(), values),
-            );
-        }
-    }
-}
-
-fn packed_length<const D: usize>(param: &Param<Tensor<D>>) -> usize {
-    if param.is_require_grad() {
-        1 + param.lazy_shape().num_elements()
-    } else {
-        0
-    }
+/// The program chooses burn's backends, so this crate knows them only by name.
+pub(crate) fn is_cpu(device: &Device) -> bool {
+    let name = format!("{device:?}");
+    ["Flex", "NdArray", "Cpu"]
+        .iter()
+        .any(|cpu| name.contains(cpu))
 }
 
 /// Like burn's own operations, this panics if the device has failed.

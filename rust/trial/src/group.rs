@@ -1,13 +1,16 @@
 //! Sums across the workers of a trial.
 
+pub mod sums;
+
 use std::fs;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bonfire_collective::{self as collective, GroupError, Membership, Sums, Tree};
+use bonfire_collective::{self as collective, GroupError, Membership};
 
+use self::sums::{ShardSums, WeightedSegments};
 use crate::trial::path_from_env;
 use crate::{Batch, Error, Result, Shard, Trial};
 
@@ -33,8 +36,6 @@ pub struct Group {
     peers: Option<collective::Group>,
     /// Counts the exchanges, so that workers notice if they are out of step.
     tag: u64,
-    /// See [`Group::keep_buffer`].
-    buffer: Vec<f32>,
 }
 
 impl Group {
@@ -52,7 +53,6 @@ impl Group {
             trial,
             peers,
             tag: 0,
-            buffer: Vec::new(),
         })
     }
 
@@ -74,43 +74,7 @@ impl Group {
         length: usize,
         mut compute: impl FnMut(&Shard) -> Result<Vec<f32>>,
     ) -> Result<Vec<f32>> {
-        self.sum(batch, length, |shard| {
-            let mut values = compute(shard)?;
-            let weight = Group::weight(batch, shard);
-            values.iter_mut().for_each(|value| *value *= weight);
-            Ok(values)
-        })
-    }
-
-    /// For `bonfire-burn`: the factor of a shard's values in the mean.
-    #[doc(hidden)]
-    pub fn weight(batch: &Batch, shard: &Shard) -> f32 {
-        shard.rows.len() as f32 / batch.positions.len() as f32
-    }
-
-    /// For `bonfire-burn`: keeps the memory of a result for the next step. The page faults of new memory take longer than the exchange.
-    #[doc(hidden)]
-    pub fn keep_buffer(&mut self, mut buffer: Vec<f32>) {
-        buffer.clear();
-        self.buffer = buffer;
-    }
-
-    /// For `bonfire-burn`: an empty vector with the memory that [`Group::keep_buffer`] has kept.
-    #[doc(hidden)]
-    pub fn take_buffer(&mut self) -> Vec<f32> {
-        std::mem::take(&mut self.buffer)
-    }
-
-    /// For `bonfire-burn`: like [`Group::mean`], for values that have their [`Group::weight`] already.
-    #[doc(hidden)]
-    pub fn sum(
-        &mut self,
-        batch: &Batch,
-        length: usize,
-        mut compute: impl FnMut(&Shard) -> Result<Vec<f32>>,
-    ) -> Result<Vec<f32>> {
-        let shards = self.trial.virtual_shards() as u32;
-        let mut tree = Tree::new(shards).map_err(Error::new)?;
+        let mut sums = ShardSums::new(self)?;
         for shard in &batch.shards {
             let values = compute(shard)?;
             if values.len() != length {
@@ -119,27 +83,10 @@ impl Group {
                     values.len()
                 )));
             }
-            tree.add(shard.index as u32, values).map_err(Error::new)?;
+            sums.add(shard, WeightedSegments::new(vec![values], batch, shard))?;
         }
-        let total = if self.peers.is_some() {
-            let own = tree.into_nodes().into_iter();
-            let own = own.map(|(node, values)| {
-                (
-                    node,
-                    Sums {
-                        values,
-                        scalars: Vec::new(),
-                    },
-                )
-            });
-            let total = self.exchange(|peers, tag| {
-                peers.all_reduce_shards(tag, shards, length, own.collect())
-            })?;
-            total.map(|sums| sums.values)
-        } else {
-            tree.finish().map_err(Error::new)?
-        };
-        total.ok_or_else(|| Error::new("the batch has no shards"))
+        let mut segments = sums.reduce_in_place(self, &[length])?;
+        Ok(segments.swap_remove(0))
     }
 
     /// Whether each condition holds on any worker. So all workers stop at the same step.

@@ -44,6 +44,9 @@ pub use files::Files;
 pub use folder::own_folder;
 #[cfg(feature = "group")]
 pub use group::Group;
+#[cfg(feature = "group")]
+#[doc(hidden)]
+pub use group::sums;
 pub use order::{Batch, Order, Shard};
 pub use parameters::configure;
 #[doc(hidden)]

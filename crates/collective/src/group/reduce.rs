@@ -246,8 +246,8 @@ impl Group {
     }
 }
 
-/// The ranges of the values that are summed at a time; at least one.
-fn chunks(length: usize) -> impl Iterator<Item = Range<usize>> {
+/// The ranges of the values that are summed at a time; at least one. A member may also make a call for each range, all with the same tag.
+pub fn chunks(length: usize) -> impl Iterator<Item = Range<usize>> {
     let starts = (0..length.max(1)).step_by(CHUNK);
     starts.map(move |start| start..length.min(start + CHUNK))
 }

@@ -2,16 +2,23 @@
 //!
 //! burn shares the statistics between the clones of a module. So mapping a clone changes the statistics of the original, and nothing else.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
-use burn::module::{Module, ModuleMapper, ModuleVisitor, Param, ParamId};
+use burn::module::{Module, ModuleMapper, Param, ParamId};
 use burn::tensor::container::TensorContainer;
-use burn::tensor::{DType, Tensor};
+use burn::tensor::{DType, Device, Tensor};
 
-use super::{read, tensor_like};
+use super::flat::{concatenate, flatten, move_to, part_like};
 
-/// The statistics of a model before a step, in the order of a visit.
-pub(crate) struct RunningStatistics(Vec<(ParamId, Vec<f32>)>);
+/// The statistics of a model before a step. They stay on their device.
+#[derive(Default)]
+pub(crate) struct RunningStatistics {
+    tensors: TensorContainer<ParamId>,
+    /// The position of each tensor in `vector`, which has the order of a visit.
+    starts: HashMap<ParamId, usize>,
+    /// `None` if the model has no statistics.
+    vector: Option<Tensor<1>>,
+}
 
 /// burn holds the update of a pass back until the next pass, so a record would lack it. Making a module for validation applies the update.
 pub(crate) fn apply_pending_update(model: &impl Module) {
@@ -45,6 +52,8 @@ impl RunningStatistics {
         struct StatisticsRestorer {
             originals: TensorContainer<ParamId>,
             statistics: RunningStatistics,
+            parts: Vec<Tensor<1>>,
+            length: usize,
         }
         impl ModuleMapper for StatisticsRestorer {
             fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
@@ -52,7 +61,10 @@ impl RunningStatistics {
                 let Some(old) = old.filter(|old| old.shape() != param.lazy_shape()) else {
                     return param;
                 };
-                self.statistics.0.push((param.id, read(old.clone())));
+                self.statistics.tensors.register(param.id, old.clone());
+                self.statistics.starts.insert(param.id, self.length);
+                self.length += old.shape().num_elements();
+                self.parts.push(flatten(old.clone()));
                 param.map(|_| old)
             }
         }
@@ -63,69 +75,80 @@ impl RunningStatistics {
         model.clone().map(&mut mark);
         let mut restore = StatisticsRestorer {
             originals: mark.originals,
-            statistics: RunningStatistics(Vec::new()),
+            statistics: RunningStatistics::default(),
+            parts: Vec::new(),
+            length: 0,
         };
         model.clone().map(&mut restore);
+        restore.statistics.vector = concatenate(restore.parts);
         restore.statistics
     }
 
     pub fn length(&self) -> usize {
-        self.0.iter().map(|(_, values)| values.len()).sum()
+        self.vector.as_ref().map_or(0, |vector| vector.dims()[0])
     }
 
-    /// Appends what a pass has changed to `changes`, and restores the model's statistics.
-    pub fn take_changes(&self, model: &impl Module, changes: &mut Vec<f32>) {
-        /// Collects the differences between the current and the old statistics.
-        struct ChangeCollector<'a> {
-            old_values: HashMap<ParamId, &'a [f32]>,
-            changes: &'a mut Vec<f32>,
-        }
-        impl ModuleVisitor for ChangeCollector<'_> {
-            fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
-                if let Some(old) = self.old_values.remove(&param.id) {
-                    self.changes.extend(
-                        read(param.val())
-                            .iter()
-                            .zip(old)
-                            .map(|(new, old)| new - old),
-                    );
-                }
-            }
-        }
-        apply_pending_update(model);
-        model.visit(&mut ChangeCollector {
-            old_values: self.by_id(),
-            changes,
-        });
-        self.write(model);
+    pub fn device(&self) -> Option<Device> {
+        self.vector.as_ref().map(Tensor::device)
     }
 
-    pub fn apply(mut self, model: &impl Module, changes: &[f32]) {
-        let values = self.0.iter_mut().flat_map(|(_, values)| values);
-        for (value, change) in values.zip(changes) {
-            *value += change;
+    /// Returns what a pass has changed, and restores the model's statistics. `None` if the model has no statistics.
+    pub fn take_changes(&self, model: &impl Module) -> Option<Tensor<1>> {
+        /// Puts the old statistics in place of the new statistics, and collects the new statistics by their positions.
+        struct StatisticsSwapper<'a> {
+            old: &'a RunningStatistics,
+            new: BTreeMap<usize, Tensor<1>>,
         }
-        self.write(model);
-    }
-
-    fn write(&self, model: &impl Module) {
-        /// Overwrites a model's statistics with these values.
-        struct StatisticsWriter<'a>(HashMap<ParamId, &'a [f32]>);
-        impl ModuleMapper for StatisticsWriter<'_> {
+        impl ModuleMapper for StatisticsSwapper<'_> {
             fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
-                match self.0.get(&param.id) {
-                    Some(values) => param.map(|old| tensor_like(&old, values.to_vec())),
-                    None => param,
-                }
+                let Some(old) = self.old.tensors.get::<Tensor<D>>(&param.id) else {
+                    return param;
+                };
+                // A layer that occurs twice is already restored.
+                self.new
+                    .entry(self.old.starts[&param.id])
+                    .or_insert_with(|| flatten(param.val()));
+                param.map(|_| old)
             }
         }
-        model.clone().map(&mut StatisticsWriter(self.by_id()));
+        let old = self.vector.clone()?;
+        apply_pending_update(model);
+        let mut swapper = StatisticsSwapper {
+            old: self,
+            new: BTreeMap::new(),
+        };
+        model.clone().map(&mut swapper);
+        Some(concatenate(swapper.new.into_values().collect())? - old)
     }
 
-    fn by_id(&self) -> HashMap<ParamId, &[f32]> {
-        self.0
-            .iter()
-            .map(|(id, values)| (*id, &values[..]))
-            .collect()
+    pub fn apply(self, model: &impl Module, changes: Tensor<1>) {
+        /// Overwrites a model's statistics with the parts of a vector.
+        struct StatisticsWriter {
+            starts: HashMap<ParamId, usize>,
+            vector: Tensor<1>,
+        }
+        impl ModuleMapper for StatisticsWriter {
+            fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
+                let Some(start) = self.starts.get(&param.id) else {
+                    return param;
+                };
+                param.map(|old| {
+                    let new = part_like(&old, &self.vector, *start);
+                    match old.gradient_checkpointing_strategy() {
+                        Some(strategy) => new
+                            .autodiff()
+                            .with_gradient_checkpointing_strategy(strategy),
+                        None => new,
+                    }
+                })
+            }
+        }
+        if let Some(old) = self.vector {
+            let changes = move_to(changes, &old.device());
+            model.clone().map(&mut StatisticsWriter {
+                starts: self.starts,
+                vector: old + changes,
+            });
+        }
     }
 }

@@ -118,7 +118,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
         self.device.seed(shard.seed);
         let gradients = TrainStep::step(model, input).grads;
         // This restores the statistics.
-        statistics.take_changes(model, &mut Vec::new());
+        statistics.take_changes(model);
         Ok(fingerprint_of(model, Some(&gradients)))
     }
 

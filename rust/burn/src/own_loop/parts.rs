@@ -10,7 +10,7 @@ use burn::lr_scheduler::{LrScheduler, LrSchedulerRecord};
 use burn::module::Module;
 use burn::optim::{ModuleOptimizer, OptimizerRecord};
 use burn::store::ModuleRecord;
-use burn::tensor::Device;
+use burn::tensor::{Device, Tensor};
 use burn::train::checkpoint::Checkpoint;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -205,8 +205,8 @@ pub(super) trait AnyModule {
     fn synchronize(&mut self, group: &mut Group) -> bonfire_trial::Result<()>;
     fn apply_pending_update(&self);
     fn statistics(&self) -> RunningStatistics;
-    fn take_changes(&self, before: &RunningStatistics, changes: &mut Vec<f32>);
-    fn apply_changes(&self, before: RunningStatistics, changes: &[f32]);
+    fn take_changes(&self, before: &RunningStatistics) -> Option<Tensor<1>>;
+    fn apply_changes(&self, before: RunningStatistics, changes: Tensor<1>);
 }
 
 impl<M: Module> AnyModule for M {
@@ -240,11 +240,11 @@ impl<M: Module> AnyModule for M {
         RunningStatistics::of(self)
     }
 
-    fn take_changes(&self, before: &RunningStatistics, changes: &mut Vec<f32>) {
-        before.take_changes(self, changes);
+    fn take_changes(&self, before: &RunningStatistics) -> Option<Tensor<1>> {
+        before.take_changes(self)
     }
 
-    fn apply_changes(&self, before: RunningStatistics, changes: &[f32]) {
+    fn apply_changes(&self, before: RunningStatistics, changes: Tensor<1>) {
         before.apply(self, changes);
     }
 }

@@ -3,9 +3,10 @@
 use bonfire_trial::{Batch, Error, Group, Result};
 use burn::module::Module;
 use burn::optim::GradientsParams;
+use burn::tensor::Tensor;
 
 use super::parts::{AnyModule, StatePart};
-use crate::gradients::{RunningStatistics, pack, unpack};
+use crate::gradients::{GradientMean, RunningStatistics, read, upload};
 
 pub(super) struct ShardedStep {
     pub batch: Batch,
@@ -13,12 +14,12 @@ pub(super) struct ShardedStep {
     pub shard: usize,
     /// Whether the body has called `average` for that shard.
     pub is_averaged: bool,
-    /// For each shard so far.
-    gradients: Vec<Vec<f32>>,
+    /// Of the shards so far.
+    mean: Option<GradientMean>,
     /// Of all modules, because a module also runs in the passes of other modules, as the generator of a GAN does.
     statistics: Vec<(&'static str, RunningStatistics)>,
-    /// The changes of the statistics in each shard so far.
-    changes: Vec<Vec<f32>>,
+    /// For each shard so far, the changes in each module that has statistics.
+    changes: Vec<Vec<Tensor<1>>>,
 }
 
 impl ShardedStep {
@@ -30,7 +31,7 @@ impl ShardedStep {
             batch,
             shard: 0,
             is_averaged: false,
-            gradients: Vec::new(),
+            mean: None,
             statistics: statistics.collect(),
             changes: Vec::new(),
         }
@@ -53,25 +54,19 @@ impl ShardedStep {
             ));
         }
         self.is_averaged = true;
-        let mut values = group.take_buffer();
-        // Of a worker without a shard, only the length counts.
-        let weight = self
-            .batch
-            .shards
-            .get(self.shard)
-            .map_or(0.0, |shard| Group::weight(&self.batch, shard));
-        let memory = pack(module, gradients, weight, &mut values);
-        let length = values.len();
-        self.gradients.push(values);
+        let mut mean = match self.mean.take() {
+            Some(mean) => mean,
+            None => GradientMean::new(module, 0, group)?,
+        };
+        // The body also runs on a worker without a shard.
+        if let Some(shard) = self.batch.shards.get(self.shard) {
+            mean.add(module, gradients, None, &self.batch, shard)?;
+        }
         if !self.is_at_last_shard() {
+            self.mean = Some(mean);
             return Ok(None);
         }
-        let mut vectors = std::mem::take(&mut self.gradients).into_iter();
-        let mean = group.sum(&self.batch, length, |_| {
-            Ok(vectors.next().unwrap_or_default())
-        })?;
-        let gradients = unpack(module, &mean, memory);
-        group.keep_buffer(mean);
+        let (gradients, _) = mean.finish(module, group)?;
         Ok(Some(gradients))
     }
 
@@ -88,7 +83,7 @@ impl ShardedStep {
         }
         let mut changes = Vec::new();
         for (name, before) in &self.statistics {
-            module_named(parts, name)?.take_changes(before, &mut changes);
+            changes.extend(module_named(parts, name)?.take_changes(before));
         }
         let has_statistics = !changes.is_empty();
         self.changes.push(changes);
@@ -98,24 +93,32 @@ impl ShardedStep {
             return Ok(Some(self));
         }
         if has_statistics {
-            let mut mean = mean_of(self.changes, &self.batch, group)?;
-            for (name, before) in self.statistics {
-                let changes: Vec<_> = mean.drain(..before.length()).collect();
-                // A clone of a module shares the statistics. The clone has seen no change, and must not undo the original's.
-                if changes.iter().any(|change| *change != 0.0) {
-                    module_named(parts, name)?.apply_changes(before, &changes);
-                }
-            }
+            self.apply_mean_changes(parts, group)?;
         }
         Ok(None)
     }
-}
 
-/// `vectors`: one for each shard. A worker without a shard has one vector, of which only the length counts.
-fn mean_of(vectors: Vec<Vec<f32>>, batch: &Batch, group: &mut Group) -> Result<Vec<f32>> {
-    let length = vectors.first().map_or(0, Vec::len);
-    let mut vectors = vectors.into_iter();
-    group.mean(batch, length, |_| Ok(vectors.next().unwrap_or_default()))
+    fn apply_mean_changes(self, parts: &[StatePart<'_>], group: &mut Group) -> Result<()> {
+        let length = self
+            .statistics
+            .iter()
+            .map(|(_, before)| before.length())
+            .sum();
+        let mut shards = self.changes.into_iter();
+        let mut mean = group.mean(&self.batch, length, |_| {
+            Ok(shards.next().into_iter().flatten().flat_map(read).collect())
+        })?;
+        for (name, before) in self.statistics {
+            let changes: Vec<_> = mean.drain(..before.length()).collect();
+            // A clone of a module shares the statistics. The clone has seen no change, and must not undo the original's.
+            if changes.iter().any(|change| *change != 0.0)
+                && let Some(device) = before.device()
+            {
+                module_named(parts, name)?.apply_changes(before, upload(changes, &device));
+            }
+        }
+        Ok(())
+    }
 }
 
 fn module_named<'a>(parts: &'a [StatePart<'_>], name: &str) -> Result<&'a dyn AnyModule> {

@@ -111,13 +111,8 @@ impl Stage {
     }
 }
 
-/// The program chooses burn's backends, so this crate knows them only by name.
 pub fn tolerance_on(device: &Device) -> f64 {
-    let name = format!("{device:?}");
-    if ["Flex", "NdArray", "Cpu"]
-        .iter()
-        .any(|cpu| name.contains(cpu))
-    {
+    if crate::gradients::is_cpu(device) {
         CPU_TOLERANCE
     } else {
         GPU_TOLERANCE
