@@ -23,6 +23,8 @@ pub enum Content {
     Text(String),
     /// A folder with the files of a program's checkpoint.
     Checkpoint(Box<Checkpoint>),
+    /// A symbolic link with this target, which is not among the outputs.
+    Link(String),
 }
 
 type Manifests = BTreeMap<Digest, Arc<FileManifest>>;
@@ -44,7 +46,8 @@ impl InputFolder {
                 .flat_map(|trial| contents(trial, manifests));
             let (chosen, others): (Vec<_>, Vec<_>) = all.partition(|(path, content)| {
                 is_within(path, &input.place)
-                    || (matches!(content, Content::Checkpoint(_)) && is_within(&input.place, path))
+                    || (matches!(content, Content::Checkpoint(_) | Content::Link(_))
+                        && is_within(&input.place, path))
             });
             if chosen.is_empty() {
                 let others: Vec<String> = others
@@ -68,7 +71,7 @@ impl InputFolder {
     pub fn bytes(&self, overhead: u64) -> u64 {
         let size = |content: &Content| match content {
             Content::Spans(spans) => spans.iter().map(|(_, range)| range.end - range.start).sum(),
-            Content::Text(text) => text.len() as u64,
+            Content::Text(text) | Content::Link(text) => text.len() as u64,
             Content::Checkpoint(checkpoint) => checkpoint.blobs().map(|blob| blob.bytes).sum(),
         };
         self.0
@@ -141,28 +144,43 @@ fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)>
         .collect()
 }
 
-/// Gives each link a copy of its target, since an input may name the link alone.
+/// Gives each link a copy of its target, since an input may name the link alone. Without a stored target, such as a file on a shared disk,
+/// the link stays a link.
 fn add_linked(files: &mut BTreeMap<String, Content>, links: &Links) {
-    // The deepest links come first, so that a link to a folder also has the links in that folder.
-    let mut names: Vec<_> = links
+    let mut followed: Vec<_> = links
         .keys()
         .filter(|name| check_artifact_name(name).is_ok())
+        .map(|name| {
+            (
+                name,
+                follow_links(links, name).filter(|target| !is_within(name, target)),
+            )
+        })
         .collect();
-    names.sort_by_key(|name| std::cmp::Reverse(name.matches('/').count()));
+    // Links to folders come last, and the deepest of them first, so that the copy of a folder has the links in that folder.
+    followed.sort_by_cached_key(|(name, target)| {
+        let may_be_folder = target
+            .as_ref()
+            .is_some_and(|target| !files.contains_key(target));
+        (may_be_folder, std::cmp::Reverse(name.matches('/').count()))
+    });
     let files_max = files.len() + FILES_MAX;
-    for name in names {
-        let Some(target) = follow_links(links, name)
-            .filter(|target| !is_within(name, target) && files.len() < files_max)
-        else {
-            continue;
-        };
-        // In the order of names, `0` follows `/`.
-        let below = files
-            .range(target.clone()..format!("{target}0"))
-            .filter(|(path, _)| is_within(path, &target));
-        let copies: Vec<_> = below
-            .map(|(path, content)| (format!("{name}{}", &path[target.len()..]), content.clone()))
-            .collect();
+    for (name, target) in followed {
+        let mut copies = Vec::new();
+        if let Some(target) = target.filter(|_| files.len() < files_max) {
+            // In the order of names, `0` follows `/`.
+            let below = files
+                .range(target.clone()..format!("{target}0"))
+                .filter(|(path, _)| is_within(path, &target));
+            copies.extend(below.map(|(path, content)| {
+                (format!("{name}{}", &path[target.len()..]), content.clone())
+            }));
+        }
+        if copies.is_empty() {
+            files
+                .entry(name.clone())
+                .or_insert_with(|| Content::Link(links[name].clone()));
+        }
         files.extend(copies);
     }
 }

@@ -231,3 +231,29 @@ def test_the_client_the_leader_and_a_worker_die_in_different_steps(tmp_path):
         three.run("trial", "artifact", "get", "evaluate/0", "result", tmp_path / "result")
     assert (tmp_path / "result").read_text().split() == ["1", "2", "3", "1@2"]
     assert starts() == ["prepare", "tune", "tune", "evaluate", "evaluate"]
+
+
+@pytest.mark.parametrize("place", [{}, {"workdir": "here", "keep": ["train", "a"]}])
+def test_a_split_that_is_made_of_links_arrives_whole(fleet, tmp_path, place, request):
+    raw = tmp_path / "raw"
+    (raw / "cats").mkdir(parents=True)
+    for name in ["dog", "cats/1"]:
+        (raw / name).write_text(name)
+    modes = {path: path.stat().st_mode for path in raw.rglob("*")}
+    script = (
+        f"mkdir -p train a/b; echo own > train/own; ln -s own train/again; ln -s {raw}/* train; ln -s ../../train a/b"
+    )
+    by_hand = tmp_path / "by-hand"
+    by_hand.mkdir()
+    subprocess.run(["sh", "-ec", script], cwd=by_hand, check=True)
+    split = step("split", script, **place)
+    if place:
+        del split["files"]
+        fleet.start_worker("sharing", shared=[str(tmp_path)])
+        request.addfinalizer(lambda: fleet.end("sharing"))
+    compare = f"diff -r {by_hand}/train {{inputs.all}}; diff -r {by_hand}/a {{inputs.deep}}; grep cats {{inputs.one}}"
+    inputs = {"all": "split/train", "deep": "split/a", "one": "split/train/cats/1"}
+    # The second reader gets the folder from the worker's cache.
+    readers = [step("read", compare, inputs=inputs), step("reread", compare, inputs=inputs, after=["read"])]
+    run(fleet, write(tmp_path, split, *readers))
+    assert {path: path.stat().st_mode for path in raw.rglob("*")} == modes

@@ -109,7 +109,7 @@ impl Loader {
             })
             .await?;
         }
-        // Checkpoints come last, and so replace outputs with the same paths, which may be of a later epoch.
+        // Checkpoints come after the outputs, and so replace those with the same paths, which may be of a later epoch.
         for (path, content) in &folder.0 {
             if let Content::Checkpoint(checkpoint) = content
                 && let Some(manifest) = checkpoint.manifest
@@ -118,7 +118,9 @@ impl Loader {
                     .await?;
             }
         }
-        Ok(())
+        let listed = Arc::clone(folder);
+        self.in_turn(turn, into, move |_, into| create_links(&listed, into))
+            .await
     }
 
     async fn write_checkpoint(
@@ -181,7 +183,25 @@ fn create_files(folder: &InputFolder, into: &Path) -> io::Result<()> {
         match content {
             Content::Spans(_) => fs::write(path, "")?,
             Content::Text(text) => fs::write(path, text)?,
-            Content::Checkpoint(_) => {}
+            Content::Checkpoint(_) | Content::Link(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Must be called when all files and folders exist, so that the worker writes nothing through a link.
+fn create_links(folder: &InputFolder, into: &Path) -> io::Result<()> {
+    for (name, content) in &folder.0 {
+        let path = into.join(name);
+        // A checkpoint may have brought a file with this name, or a link above it.
+        if let Content::Link(target) = content
+            && !path.exists()
+            && !path
+                .ancestors()
+                .take_while(|above| *above != into)
+                .any(Path::is_symlink)
+        {
+            std::os::unix::fs::symlink(target, path)?;
         }
     }
     Ok(())

@@ -48,7 +48,7 @@ pub(super) fn is_intact(entry: &Path) -> bool {
 
 /// Makes all files and folders read-only.
 ///
-/// - `newest`: later files are deleted, and so is everything that a dataset cannot have: links, and empty folders.
+/// - `newest`: later files and links are deleted. Empty folders and special files are always deleted.
 fn walk(entry: &Path, newest: Option<(i64, i64)>) -> io::Result<Seal> {
     let mut seal = Seal {
         boot: fs::read_to_string(BOOT_ID).unwrap_or_default(),
@@ -78,7 +78,9 @@ fn add_folder(
             } else {
                 fs::remove_dir(&path)?;
             }
-        } else if metadata.is_file() && newest.is_none_or(|newest| time <= newest) {
+        } else if (metadata.is_file() || metadata.is_symlink())
+            && newest.is_none_or(|newest| time <= newest)
+        {
             let mut hash = blake3::Hasher::new();
             hash.update(&path.as_os_str().as_bytes()[prefix..]);
             hash.update(bytemuck::bytes_of(&[metadata.len() as i64, time.0, time.1]));
@@ -98,7 +100,8 @@ fn add_folder(
 }
 
 fn protect(path: &Path, metadata: &Metadata, mode: u32) {
-    if metadata.mode() & 0o777 != mode {
+    // For a link, this would change the permissions of the target.
+    if !metadata.is_symlink() && metadata.mode() & 0o777 != mode {
         // Some file systems have no permissions.
         let _ = fs::set_permissions(path, Permissions::from_mode(mode));
     }
@@ -140,6 +143,10 @@ mod tests {
         check(|_| Ok(()), true);
         check(|folder| fs::write(folder.join("labels.cache"), "x"), true);
         check(|folder| fs::create_dir(folder.join("split")), true);
+        check(
+            |folder| std::os::unix::fs::symlink("a", folder.join("b")),
+            true,
+        );
         check(|folder| fs::write(folder.join("a"), "woof"), false);
         check(
             |folder| fs::rename(folder.join("a"), folder.join("b")),
