@@ -7,7 +7,7 @@ use bonfire_client::{Client, Error, ErrorKind, cannot_write, documents};
 use bonfire_data::ModelColumns;
 use bonfire_domain::checkpoint::CheckpointPart;
 use bonfire_domain::description::{ModelDescription, ModelFormat};
-use bonfire_domain::view::CheckpointDocument;
+use bonfire_domain::view::{CheckpointDocument, SEVERAL_MODELS};
 use bonfire_engine::export::{onnx, pytorch};
 use bonfire_serving::model::origin::{fold_note, value_note};
 use bonfire_serving::model::versions::find_registered;
@@ -120,6 +120,7 @@ pub async fn export_checkpoint(
     if let Some(part) = checkpoint_data::files_part(&manifest) {
         let trial = &document.trial;
         let file = &args.file;
+        notices(several_models_note(link, trial).await.as_slice());
         if args.all {
             checkpoint_data::export_all(link, trial, &manifest, file).await?;
         } else {
@@ -140,6 +141,16 @@ pub async fn export_checkpoint(
     };
     let description = write_model(link, args, description, weights).await?;
     Ok((document.checkpoint, Some(description)))
+}
+
+/// The warning that a checkpoint has only one of a program's models. The export also works for a user who cannot read the sweep.
+async fn several_models_note(link: &Client, trial: &str) -> Option<String> {
+    let (sweep, _) = trial.split_once('/')?;
+    let warnings = documents::sweep(&link.fleet, sweep).await.ok()?.warnings;
+    let warning = warnings
+        .into_iter()
+        .find(|warning| warning.topic == SEVERAL_MODELS)?;
+    Some(warning.text)
 }
 
 /// Writes the weights and their description. Returns the path of the description.

@@ -6,7 +6,7 @@ use bonfire_client::sweep::{baseline, submit};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::view::{
-    SuggestionsDocument, SweepDocument, SweepRow, SweepStatus, TrialStatus,
+    SEVERAL_MODELS, SuggestionsDocument, SweepDocument, SweepRow, SweepStatus, TrialStatus,
 };
 use bonfire_serving::model::checkpoint_data::ending_of;
 
@@ -387,6 +387,10 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         commands.push(("follow it again", follow_again));
     }
     if let Some(best) = &document.best
+        && !document
+            .warnings
+            .iter()
+            .any(|warning| warning.topic == SEVERAL_MODELS)
         && let Some(suffix) = export_suffix(front, &best.trial).await
     {
         commands.extend(refit::next_commands(&front.link, &best.trial).await);

@@ -48,7 +48,7 @@ pub enum SelectError {
     )]
     Dropped { trial: String, sweep: String },
     #[error(
-        "no checkpoint of {trial} was saved with an evaluation, so none is the best: choose one from bonfire checkpoint list {trial}"
+        "no checkpoint of {trial} was saved with an evaluation, so none is the best: choose one from bonfire checkpoint list {trial}, or a file from bonfire trial artifact list {trial}"
     )]
     NoneEvaluated { trial: String },
     #[error(

@@ -74,7 +74,7 @@ pub use suggestions::{
 };
 pub use text::{run_id, time_of, time_text};
 pub use trial::{CheckpointDocument, TrialDocument, checkpoints, trial};
-pub use warnings::WarningDocument;
+pub use warnings::{SEVERAL_MODELS, WarningDocument};
 
 /// Maximum number of running trials that are listed with a sweep.
 pub const RUNNING_MAX: usize = 12;

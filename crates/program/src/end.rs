@@ -117,8 +117,12 @@ impl ProgramSupervisor<'_> {
         };
         let end = failure::check_folder(&mut self.running).unwrap_or(end);
         let end = self.running.clients.finish(self.trial, status.ok(), end);
-        let checkpoint_count = self.running.saver.checkpoint_count();
-        self.running.reports.check_end(&end, checkpoint_count);
+        let saver = &self.running.saver;
+        self.running.reports.check_end(
+            &end,
+            saver.checkpoint_count(),
+            saver.has_several_trainings(),
+        );
         self.running.reports.fail_if_diverged(end)
     }
 

@@ -140,3 +140,41 @@ print("loss", sum(int(open(name).read()) for name in glob.glob("fold*.pt")))
     trial = json.loads(bonfire("trial", "show", "last/0", "-o", "json"))
     assert (len(trial["attempt_history"]), trial["value"]) == (2, 3 + 6 + 9 + 12 + 15)
     assert {one["name"] for one in trial["artifacts"]} >= {f"fold{fold}.pt" for fold in range(5)}
+
+
+def test_a_late_value_keeps_no_checkpoint_that_is_neither_the_last_nor_the_best():
+    """Without pauses, each save begins before the value of the save before is read."""
+    script = """
+for fold in range(3):
+    for epoch in 1, 2, 3:
+        step()
+        with open(f"f{fold}e{epoch}.pt", "w") as file: file.write("weights")
+        print("epoch", epoch, "loss", 3 * fold + epoch)
+"""
+    run(script, checkpoint={"files": "f*.pt"})
+    bonfire("trial", "artifact", "get", "last/0", ".", "got")
+    assert {path.stem for path in Path("got").glob("*.pt")} >= {f"f{fold}e{e}" for fold in range(3) for e in (1, 3)}
+    assert not list(Path("got").glob("*e2.pt"))
+
+
+@pytest.mark.parametrize("best_epoch", [2, 4])
+@pytest.mark.parametrize("metrics", [METRICS, {"loss": METRICS["loss"]}])
+def test_the_mean_of_folds_is_not_sold_as_the_value_of_one_model(best_epoch, metrics):
+    script = f"""
+for fold in range(3):
+    optimizer = lambda: 0
+    for epoch in range(1, 5):
+        for hook in hooks: hook(optimizer)
+        print("epoch", epoch); time.sleep(0.05)
+        if epoch <= {best_epoch}:
+            with open(f"fold{{fold}}.pt", "w") as file: file.write(str(epoch))
+print("loss", 1)
+"""
+    said = run(script, checkpoint={"files": "fold*.pt"}, metrics=metrics)
+    assert "get all models with" in said and "export the best model" not in said and "only one value" not in said
+    assert "get all models with" in bonfire("checkpoint", "export", "last/0", "../one.pt")
+    bonfire("trial", "artifact", "get", "last/0", ".", "../got")
+    assert [Path(f"../got/fold{fold}.pt").read_text() for fold in range(3)] == [str(best_epoch)] * 3
+    if best_epoch == 2:
+        done = subprocess.run([BONFIRE, "validate", "tune.yaml", "--rehearse", "-ojson"], capture_output=True)
+        assert {one["name"]: one["passed"] for one in json.loads(done.stdout)["checks"]}["checkpoint"]

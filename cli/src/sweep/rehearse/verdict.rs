@@ -2,7 +2,7 @@
 
 use bonfire_client::text;
 use bonfire_domain::spec::Spec;
-use bonfire_domain::view::WarningDocument;
+use bonfire_domain::view::{SEVERAL_MODELS, WarningDocument};
 use serde::Serialize;
 
 use super::evidence::{self, OptimizerStepNote, Start};
@@ -72,11 +72,11 @@ impl Start {
         matches!(self.end, Some(Err(_)))
     }
 
-    fn saves(&self, has_objective: bool, remedy: &'static str) -> Finding {
+    fn saves(&self, needs_value: bool, remedy: &'static str) -> Finding {
         match self
             .saved
             .iter()
-            .rfind(|(_, value)| value.is_some() || !has_objective)
+            .rfind(|(_, value)| value.is_some() || !needs_value)
         {
             Some((step, Some(value))) => {
                 Passed(format!("step {step} has {}", text::number(*value)))
@@ -118,13 +118,13 @@ pub(super) fn judge(
         },
         None => first.lacks(&format!("no value of {metric} was found"), "correct command, metrics or search.objective. A trial gets only the files and the variables that files and env name"),
     };
+    // The mean of several folds belongs to none of their checkpoints.
+    let needs_value = has_objective && warned(SEVERAL_MODELS).is_none();
     let checkpoint = if has_objective && first.values.is_empty() {
         Skipped("there is no value")
     } else {
-        evidence::lack_of_weights(spec, first).map_or_else(
-            || first.saves(has_objective, SAVE),
-            |seen| Failed(seen, SAVE),
-        )
+        evidence::lack_of_weights(spec, first)
+            .map_or_else(|| first.saves(needs_value, SAVE), |seen| Failed(seen, SAVE))
     };
     let continues = match (second, warned("begins-anew")) {
         _ if !matches!(checkpoint, Passed(_)) => Skipped("there is no such checkpoint"),
@@ -146,7 +146,7 @@ pub(super) fn judge(
     };
     let later = match second.filter(|_| matches!(continues, Passed(_))) {
         Some(second) => second.saves(
-            has_objective,
+            needs_value,
             "let checkpoint.files also match the path to which the script saves after a restart",
         ),
         None => Skipped("the script has not continued"),

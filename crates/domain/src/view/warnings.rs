@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::admit::argument_warnings;
 use crate::cluster::{Sweep, Warning};
 
+/// The topic of the warning that a program's value belongs to several models, such as folds, and so to no single checkpoint.
+pub const SEVERAL_MODELS: &str = "several-models";
+
 /// A sign that the results of a sweep are not what its user wants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WarningDocument {

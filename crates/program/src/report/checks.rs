@@ -12,6 +12,7 @@ use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::order::{FirstEpoch, StartOrder};
 use bonfire_domain::search::SchedulerKind;
 use bonfire_domain::spec::Spec;
+use bonfire_domain::view::SEVERAL_MODELS;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 use bonfire_runtime::protocol::spool::written_files;
@@ -168,7 +169,7 @@ impl ReportReader<'_> {
     }
 
     /// Must be called when the attempt has ended.
-    pub fn check_end(&mut self, end: &AttemptEnd, checkpoint_count: u64) {
+    pub fn check_end(&mut self, end: &AttemptEnd, checkpoint_count: u64, has_several_models: bool) {
         if *end != AttemptEnd::Reached || !self.trial.is_reporter() {
             return;
         }
@@ -186,7 +187,12 @@ impl ReportReader<'_> {
         let objective = &self.trial.spec.objective.metric;
         let is_printed = self.program.metrics.contains_key(objective);
         // The mean of several folds comes only once.
-        if is_printed
+        if self.checks.value_count == 1 && has_several_models {
+            let text = format!(
+                "the program has trained several models, as in a cross-validation, and has reported {objective} once. A checkpoint has only one of these models, maybe of its last epoch and not of its best: get all models with bonfire trial artifact get"
+            );
+            self.warn(SEVERAL_MODELS, &text);
+        } else if is_printed
             && self.checks.value_count == 1
             && checkpoint_count >= SAVES_MIN
             && !self.checks.trainings.has_several()

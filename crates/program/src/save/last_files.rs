@@ -28,13 +28,13 @@ impl LastFiles {
             has_several_trainings: false,
         };
         if let Some(path) = restored {
-            files.add_checkpoint(path, None);
+            files.add_checkpoint(path, &[], None);
         }
         files
     }
 
-    /// `path`: the file or folder, or a copy.
-    pub fn add_checkpoint(&mut self, path: &Path, value: Option<f64>) {
+    /// `path`: the file or folder, or a copy. `earlier`: the paths below `path` that were added before, as checkpoints of their own.
+    pub fn add_checkpoint(&mut self, path: &Path, earlier: &[PathBuf], value: Option<f64>) {
         // Below a file there is only the file itself, with an empty name.
         let named = |(below, (_, bytes, changed)): (String, Version)| {
             Some((
@@ -43,7 +43,16 @@ impl LastFiles {
                 changed,
             ))
         };
-        self.versions = versions_below(path).into_iter().filter_map(named).collect();
+        let is_own = |file: &(String, Version)| {
+            !earlier
+                .iter()
+                .any(|other| Path::new(&file.0).starts_with(other))
+        };
+        self.versions = versions_below(path)
+            .into_iter()
+            .filter(is_own)
+            .filter_map(named)
+            .collect();
         match value {
             None => self.unrated.extend(self.versions.clone()),
             Some(value)
@@ -61,6 +70,10 @@ impl LastFiles {
     /// Must be called for a checkpoint that also has the models of earlier trainings, which an earlier start may have trained.
     pub fn note_earlier_trainings(&mut self) {
         self.has_several_trainings = true;
+    }
+
+    pub fn has_several_trainings(&self) -> bool {
+        self.has_several_trainings
     }
 
     pub fn begin_training(&mut self) {

@@ -110,7 +110,7 @@ impl<'a> CheckpointSaver<'a> {
         } else {
             None
         };
-        self.last_files.add_checkpoint(&path, value);
+        self.last_files.add_checkpoint(&path, &[], value);
         let trial = self.trial;
         let number = self.checkpoint_count;
         let pending = || PendingCheckpoint::new(trial, number, at, value);
@@ -172,6 +172,11 @@ impl<'a> CheckpointSaver<'a> {
     /// Number of checkpoints so far. There may be several at one step.
     pub fn checkpoint_count(&self) -> u64 {
         self.checkpoint_count
+    }
+
+    /// Whether the checkpoints are of several trainings, such as folds.
+    pub fn has_several_trainings(&self) -> bool {
+        self.last_files.has_several_trainings()
     }
 
     /// Whether the program has saved at or after its rung. The trial will continue from that checkpoint, and later saves are not kept.

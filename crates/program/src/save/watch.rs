@@ -60,6 +60,8 @@ pub struct CompleteCheckpointCopy {
     pub copy: PathBuf,
     /// The files in that folder when the checkpoint was complete.
     pub versions: Vec<(String, Version)>,
+    /// The paths in that folder of earlier checkpoints, which are only there because their values were not known yet.
+    pub earlier: Vec<PathBuf>,
     pub position: PairedPosition,
     /// When the program began to write the checkpoint, counted from 1970.
     pub start: Duration,

@@ -199,8 +199,11 @@ impl CheckpointSaver<'_> {
                 }
                 _ => None,
             };
-            self.last_files
-                .add_checkpoint(folder.as_ref().unwrap_or(&found.copy), paired_value);
+            self.last_files.add_checkpoint(
+                folder.as_ref().unwrap_or(&found.copy),
+                &found.earlier,
+                paired_value,
+            );
             let Some((at, value)) = self.position_and_value(&found, reports) else {
                 folder.iter().for_each(|folder| delete(folder));
                 continue;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bonfire_runtime::protocol::spool::{RIVAL, Version, note_source, versions_below};
 
 use super::progress::CompletedSave;
+use super::ranks::without_numbers;
 use super::timeline::SaveTiming;
 use super::{
     CompleteCheckpointCopy, PairedPosition, ProgramExitKind, ReportedEvaluation, WatcherThread,
@@ -37,6 +38,8 @@ pub(super) struct UnpairedCheckpoint {
     copy: TemporaryCheckpointCopy,
     origin: CheckpointOrigin,
     versions: Vec<(String, Version)>,
+    /// See [`CompleteCheckpointCopy::earlier`].
+    earlier: Vec<PathBuf>,
 }
 
 impl WatcherThread {
@@ -74,6 +77,7 @@ impl WatcherThread {
             copy,
             origin,
             versions: versions_below(&folder),
+            earlier: Vec::new(),
         })
     }
 
@@ -110,6 +114,7 @@ impl WatcherThread {
                     mut copy,
                     mut origin,
                     mut versions,
+                    earlier,
                     ..
                 },
                 pair,
@@ -158,12 +163,18 @@ impl WatcherThread {
                 self.log(&error);
                 continue;
             }
+            for later in &mut self.snapshots {
+                if without_numbers(&later.origin.path) == without_numbers(&origin.path) {
+                    later.earlier.push(Path::new(BESIDE).join(&origin.path));
+                }
+            }
             let is_last = now == Duration::MAX && self.snapshots.is_empty();
             let copy = std::mem::take(&mut copy.0);
             // Fails only if the attempt has ended.
             let _ = self.found.send(CompleteCheckpointCopy {
                 copy,
                 versions,
+                earlier,
                 position: pair.position,
                 start: timing.start,
                 is_last,
