@@ -1,5 +1,5 @@
 //! SGD, Adam and AdamW, which update slices of parameters in place. The operations and their order are those of burn, so the bits are the
-//! same, except that a subnormal state is stored as zero.
+//! same, except that a subnormal state and a vanishing weight are stored as zero.
 //!
 //! Sources: Loshchilov and Hutter 2019, <https://arxiv.org/abs/1711.05101>; Kingma and Ba 2015, <https://arxiv.org/abs/1412.6980>
 //! (reordered as in its section 2, as in burn); Sutskever et al. 2013 for momentum.
@@ -281,7 +281,7 @@ impl Rule {
             } => {
                 for ((p, new_p), g) in p.zip(g) {
                     let g = decayed(*g * scale, p, decay);
-                    *new_p = p - g * lr;
+                    *new_p = flushed_weight(p - g * lr);
                 }
             }
             Rule::Sgd {
@@ -296,7 +296,7 @@ impl Rule {
                     let v = if is_first { g } else { g + v * momentum };
                     let g = if nesterov { v * momentum + g } else { v };
                     *new_v = flushed(v);
-                    *new_p = p - g * lr;
+                    *new_p = flushed_weight(p - g * lr);
                 }
             }
             Rule::Adam {
@@ -314,7 +314,7 @@ impl Rule {
                     let v = v * b2 + (g * g) * f2;
                     *new_m = flushed(m);
                     *new_v = flushed(v);
-                    *new_p = p - ((m * factor) / (v.sqrt() + eps)) * lr;
+                    *new_p = flushed_weight(p - ((m * factor) / (v.sqrt() + eps)) * lr);
                 }
             }
             Rule::Adamw {
@@ -332,7 +332,9 @@ impl Rule {
                     let v = v * b2 + (g * g) * f2;
                     *new_m = flushed(m);
                     *new_v = flushed(v);
-                    *new_p = p * decay_factor - ((m / c1) / ((v / c2).sqrt() + eps)) * lr;
+                    *new_p = flushed_weight(
+                        p * decay_factor - ((m / c1) / ((v / c2).sqrt() + eps)) * lr,
+                    );
                 }
             }
         }
@@ -349,6 +351,17 @@ fn decayed(g: f32, p: f32, decay: f32) -> f32 {
 #[inline(always)]
 fn flushed(state: f32) -> f32 {
     if state.is_subnormal() { 0.0 } else { state }
+}
+
+/// Zero for a weight below 1e-30. Adam's weight decay takes the weights of an idle unit down to subnormal numbers within some thousand
+/// steps. The limit is above those numbers, because the weight's products with the decay become subnormal first.
+#[inline(always)]
+fn flushed_weight(weight: f32) -> f32 {
+    if weight.abs() < 1e-30 {
+        0.0_f32.copysign(weight)
+    } else {
+        weight
+    }
 }
 
 #[cfg(test)]

@@ -130,6 +130,55 @@ fn idle_units_keep_the_bits_of_burn_without_a_subnormal_state() {
 }
 
 #[test]
+fn weight_decay_takes_idle_weights_to_zero_and_the_others_keep_the_bits_of_burn() {
+    let spec = OptimizerSpec {
+        betas: [0.9, 0.999],
+        eps: 1e-8,
+        ..spec(OptimizerKind::Adam, 1e-4, 0.0, false)
+    };
+    let length = 40;
+    let device = Device::flex().autodiff();
+    // Small weights, whose second moment is soon below eps.
+    let values: Vec<f32> = (0..length).map(|i| 1e-5 * (i as f32 + 0.5).sin()).collect();
+    let mut block = Block::new(values.clone());
+    let mut module = One {
+        values: Param::from_data(TensorData::new(values, [length]), &device),
+    };
+    let mut burn = burn_optimizer(&spec);
+    let mut optimizer = Optimizer::new(&spec, [length].into_iter());
+    let mut subnormal_count = 0;
+    for step in 1..=2_000 {
+        // Every second unit is idle.
+        let gradient: Vec<f32> = (0..length)
+            .map(|i| (i % 2) as f32 * ((step + i) as f32).sin())
+            .collect();
+        let mut grads = GradientsParams::new();
+        let data = TensorData::new(gradient.clone(), [length]);
+        grads.register(
+            module.values.id,
+            Tensor::<1>::from_data(data, &device.clone().inner()),
+        );
+        module = burn.step(1e-3, module, grads);
+        optimizer.step([(block.values_mut(), &gradient[..], 1e-3)].into_iter(), 1.0);
+        let expected = module.values.val().into_data();
+        for (found, expected) in block
+            .share()
+            .iter()
+            .zip(expected.as_slice::<f32>().unwrap())
+        {
+            assert!(!found.is_subnormal(), "step {step}: {found}");
+            assert!(
+                found == expected || found.abs().max(expected.abs()) < 1e-20,
+                "step {step}: {found} is not {expected}"
+            );
+            subnormal_count += usize::from(expected.is_subnormal());
+        }
+    }
+    assert!(subnormal_count > 0, "burn's weights must get that small");
+    assert!(block.share().iter().step_by(2).all(|weight| *weight == 0.0));
+}
+
+#[test]
 fn sgd_gives_the_same_bits_as_burn() {
     check(spec(OptimizerKind::Sgd, 0.0, 0.0, false), 1_003);
     check(spec(OptimizerKind::Sgd, 0.01, 0.9, false), 1_003);
