@@ -2,6 +2,9 @@
 
 use burn::tensor::{DType, Device, Tensor, TensorData};
 
+/// With fusion, burn compiles one kernel for all parts of a concatenation. For hundreds of parts, that takes minutes.
+const PARTS_PER_KERNEL_MAX: usize = 16;
+
 pub(crate) fn upload(values: Vec<f32>, device: &Device) -> Tensor<1> {
     let shape = [values.len()];
     let device = device.clone().without_autodiff();
@@ -16,8 +19,15 @@ pub(super) fn flatten<const D: usize>(tensor: Tensor<D>) -> Tensor<1> {
 /// One vector on the device of the first part. `None` without parts.
 pub(super) fn concatenate(parts: Vec<Tensor<1>>) -> Option<Tensor<1>> {
     let device = parts.first()?.device();
-    let parts = parts.into_iter().map(|part| move_to(part, &device));
-    Some(Tensor::cat(parts.collect(), 0))
+    let mut parts: Vec<_> = parts
+        .into_iter()
+        .map(|part| move_to(part, &device))
+        .collect();
+    while parts.len() > 1 {
+        let groups = parts.chunks(PARTS_PER_KERNEL_MAX);
+        parts = groups.map(|group| Tensor::cat(group.to_vec(), 0)).collect();
+    }
+    parts.pop()
 }
 
 /// The values from `start` on, with the shape, the type and the device of `model`, and without autodiff.
