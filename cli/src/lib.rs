@@ -94,6 +94,10 @@ fn start_logging(command: &Command) {
 }
 
 fn run_command(cli: &Cli) -> Outcome {
+    // These commands run a coordinator for months.
+    if matches!(cli.command, Command::Coordinator(_) | Command::Up(_)) {
+        bonfire_runtime::machine::process::memory::use_one_heap();
+    }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let serves_many = matches!(cli.command, Command::Serve(_) | Command::Coordinator(_));
     if !serves_many

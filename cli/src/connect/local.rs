@@ -13,6 +13,7 @@ use bonfire_coordinator::{
     ADDRESS, CoordinatorConfig, RunError, RunningCoordinator, StartError, discover,
 };
 use bonfire_proto::Token;
+use bonfire_runtime::machine::process::memory;
 use bonfire_store::Lock;
 use bonfire_store::ownership::{LOCK_FILE, marked_machine, other_machine};
 use bonfire_worker::{Gpus, WorkerConfig, WorkerEnd, WorkerError};
@@ -37,6 +38,8 @@ pub const SHORT_COMMAND_MAX: Duration = Duration::from_secs(10);
 const LOCK_RELEASE_MAX: Duration = Duration::from_secs(2);
 /// After this time, a command says that it waits for the mark of another machine to become stale.
 const SILENT_START_MAX: Duration = Duration::from_secs(2);
+/// Time between two returns of free memory to the system.
+const TRIM_PAUSE: Duration = Duration::from_secs(10);
 /// Time for connecting to a running coordinator.
 const CONNECT_MAX: Duration = Duration::from_millis(250);
 /// Time between two attempts to open a directory that is in use.
@@ -228,7 +231,10 @@ impl LocalCoordinator {
             }
         };
         match started {
-            Ok(running) => Ok(Some(LocalCoordinator { running, stop })),
+            Ok(running) => {
+                tokio::spawn(trim_memory_until(stop.clone()));
+                Ok(Some(LocalCoordinator { running, stop }))
+            }
             Err(StartError::InUse { .. }) => Ok(None),
             Err(error) => Err(start_failure(&error)),
         }
@@ -425,6 +431,16 @@ fn start_failure(error: &StartError) -> Error {
             failure.hint("free some space, or choose another directory with --data")
         }
         _ => failure,
+    }
+}
+
+/// Snapshots and batches of metrics leave free pages amid the heap, so the process would grow without a leak.
+async fn trim_memory_until(stop: CancellationToken) {
+    while tokio::time::timeout(TRIM_PAUSE, stop.cancelled())
+        .await
+        .is_err()
+    {
+        tokio::task::spawn_blocking(memory::trim);
     }
 }
 

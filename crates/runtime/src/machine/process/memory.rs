@@ -64,15 +64,29 @@ pub fn return_freed() {
     }
 }
 
+/// Returns all free pages to the system. By itself, glibc only returns those at the end of a heap.
 #[cfg(target_env = "gnu")]
 #[allow(unsafe_code)]
-fn trim() {
+pub fn trim() {
     // SAFETY: the call has no pointers and only returns unused pages.
     unsafe { libc::malloc_trim(0) };
 }
 
+/// Other allocators need no such call.
 #[cfg(not(target_env = "gnu"))]
-fn trim() {}
+pub fn trim() {}
+
+/// Lets all threads use one heap, unless the user has set `MALLOC_ARENA_MAX`. Must be called before threads start.
+///
+/// With a heap for each thread, the gaps between one thread's lasting blocks are of no use to the other threads.
+pub fn use_one_heap() {
+    #[cfg(target_env = "gnu")]
+    #[allow(unsafe_code)]
+    if std::env::var_os("MALLOC_ARENA_MAX").is_none() {
+        // SAFETY: the call has no pointers, and only concerns heaps that do not exist yet.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    }
+}
 
 /// Number of processes that the kernel has killed for lack of memory: in this control group, or on the whole machine if only that is known.
 pub fn kernel_oom_kills() -> Option<u64> {
