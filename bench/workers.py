@@ -7,7 +7,7 @@ import socket
 import statistics
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from datetime import datetime
 from itertools import pairwise
@@ -96,7 +96,7 @@ def slow_member(folder: Path, args: argparse.Namespace) -> None:
 
 
 @contextmanager
-def network(rate: str) -> Iterator[list[list[str]]]:
+def network(rate: str | None) -> Iterator[list[list[str]]]:
     """Two network namespaces, 10.78.0.1 and 10.78.0.2. Yields a command prefix for each, with its own core."""
 
     def run(command: str) -> None:
@@ -112,15 +112,17 @@ def network(rate: str) -> Iterator[list[list[str]]]:
             run(f"ip -n {name} address add 10.78.0.{number}/24 dev net0")
             run(f"ip -n {name} link set net0 up")
             run(f"ip -n {name} link set lo up")
-            run(f"tc -n {name} qdisc add dev net0 root tbf rate {rate} burst 256kb latency 50ms")
+            if rate:
+                run(f"tc -n {name} qdisc add dev net0 root tbf rate {rate} burst 256kb latency 50ms")
         yield [
             ["ip", "netns", "exec", name, "taskset", "-c", str(core), "env", "GLOO_SOCKET_IFNAME=net0"]
             for name, core in zip(names, sorted(os.sched_getaffinity(0))[:2], strict=True)
         ]
 
 
-def in_fleet(data: Path, prefixes: list[list[str]], spec: str, strategy: str, seed: int) -> dict[str, Any]:
-    """What `ddp.py` prints, for bonfire. Times are counted from when the workers were connected."""
+@contextmanager
+def fleet_in(prefixes: list[list[str]], data: Path) -> Iterator[Callable[..., str]]:
+    """A worker in each namespace of `network`. Yields a function that runs a command on this fleet."""
     place = ["--coordinator", "10.78.0.1:7400", "--token-file", str(data / "token")]
 
     def run(*arguments: str) -> str:
@@ -137,6 +139,12 @@ def in_fleet(data: Path, prefixes: list[list[str]], spec: str, strategy: str, se
         wait_until((data / "address").exists, 600)
         for number, prefix in enumerate(prefixes):
             start(prefix, "worker", "--slots", "1", "--data", f"{data}-{number}", *place)
+        yield run
+
+
+def in_fleet(data: Path, prefixes: list[list[str]], spec: str, strategy: str, seed: int) -> dict[str, Any]:
+    """What `ddp.py` prints, for bonfire. Times are counted from when the workers were connected."""
+    with fleet_in(prefixes, data) as run:
         run("run", spec, "--quiet", f"--set=train.strategy={strategy}", f"--set=train.seed={seed}")
         lines = json.loads(run("trial", "logs", "last/0", "-o", "json"))
         began = next(seconds(line) for line in lines if "2 workers train it" in line["text"])

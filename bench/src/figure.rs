@@ -3,8 +3,8 @@
 use crate::row::Row;
 use crate::search::{ask, early_stopping, optuna, parallel, time_to_best};
 use crate::{
-    checkpoint, collective, data, dispatch, footprint, heartbeats, queue, replication, runs,
-    serving, together, tracker, training,
+    checkpoint, collective, data, dispatch, footprint, heartbeats, late_steps, queue, replication,
+    runs, serving, together, tracker, training,
 };
 
 /// How much to measure.
@@ -27,6 +27,7 @@ const FIGURES: &[Figure] = &[
     ("dispatch", "D5", queue::waiting_sweeps),
     ("training", "T1", training::steps),
     ("training", "T2", training::engines),
+    ("training", "T2b", late_steps::compare),
     ("checkpoint", "C1", checkpoint::overhead),
     ("tracker", "M1", tracker::points_per_second),
     ("tracker", "M2", runs::logging),
@@ -99,8 +100,9 @@ mod tests {
             None,
             &[],
             Ok(&[
-                "D1", "D3", "D4", "D5", "T1", "T2", "C1", "M1", "M2", "S1", "I1", "J1", "B1", "B2",
-                "G1", "G2", "G5", "G6", "R1", "R2", "R3", "H1", "H4", "H4t", "H5", "H2",
+                "D1", "D3", "D4", "D5", "T1", "T2", "T2b", "C1", "M1", "M2", "S1", "I1", "J1",
+                "B1", "B2", "G1", "G2", "G5", "G6", "R1", "R2", "R3", "H1", "H4", "H4t", "H5",
+                "H2",
             ]),
         );
         check(Some("dispatch"), &[], Ok(&["D1", "D3", "D4", "D5"]));

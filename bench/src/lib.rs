@@ -12,6 +12,7 @@ mod dispatch;
 mod figure;
 mod footprint;
 mod heartbeats;
+mod late_steps;
 mod pairs;
 mod queue;
 mod replication;

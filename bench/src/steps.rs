@@ -82,6 +82,13 @@ pub fn step_ms(spec: &Path, slots: u16, set: &[&str]) -> anyhow::Result<f64> {
 
 /// [`step_ms`] with blocks of `block` steps.
 pub fn step_ms_in_blocks(spec: &Path, slots: u16, set: &[&str], block: u64) -> anyhow::Result<f64> {
+    let mut steps = train(spec, slots, set)?;
+    steps.retain(|(step, _)| *step > WARM_STEPS);
+    mean_step_ms(&steps, block)
+}
+
+/// Trains once in a new fleet. Returns the steps in order, with their times in milliseconds.
+pub fn train(spec: &Path, slots: u16, set: &[&str]) -> anyhow::Result<Vec<(u64, f64)>> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
     let spec = spec.to_string_lossy();
@@ -93,8 +100,12 @@ pub fn step_ms_in_blocks(spec: &Path, slots: u16, set: &[&str], block: u64) -> a
     let arguments = ["trial", "metrics", "last/0", "-o", "json"];
     let metrics = output(bonfire(&arguments)?.arg("--data").arg(&data))?;
     let mut steps = step_times(&serde_json::from_str::<Vec<Metric>>(&metrics)?)?;
-    steps.retain(|(step, _)| *step > WARM_STEPS);
     steps.sort_by_key(|(step, _)| *step);
+    Ok(steps)
+}
+
+/// The milliseconds per step in the middle half of the blocks.
+pub fn mean_step_ms(steps: &[(u64, f64)], block: u64) -> anyhow::Result<f64> {
     // This is halfway between two checkpoints.
     let ends = steps.iter().filter(|(step, _)| step % block == block / 2);
     let ends: Vec<f64> = ends.map(|(_, time)| *time).collect();
