@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 _EPOCHS = ("epoch", "train/epoch", "Epoch")
 _STEPS = ("trainer/global_step", "train/global_step", "global_step", "step", "iter", "iteration")
+_reporters: list[Callable[[dict[str, float], int | None], None]] = []
 
 
 def numbers(values: Any, prefix: str = "") -> Iterator[tuple[str, float]]:
@@ -29,6 +30,11 @@ def numbers(values: Any, prefix: str = "") -> Iterator[tuple[str, float]]:
 
 
 def on_log(report: Callable[[dict[str, float], int | None], None]) -> None:
+    _reporters.append(report)
+    # A rehearsal has two reporters, which share one wrapper.
+    if len(_reporters) > 1:
+        return
+
     # With WANDB_MODE=disabled, each run has a `log` of its own.
     def init(start: Any, *arguments: Any, **options: Any) -> Any:
         run = start(*arguments, **options)
@@ -37,7 +43,8 @@ def on_log(report: Callable[[dict[str, float], int | None], None]) -> None:
         def report_and_log(data: Any, step: int | None = None, *more: Any, **further: Any) -> Any:
             found = dict(numbers(data))
             result = log(data, step, *more, **further)
-            report(found, step)
+            for reporter in _reporters:
+                reporter(dict(found), step)
             return result
 
         # A second `init` may return the same run.
