@@ -177,6 +177,12 @@ def _option(name: str, value: Any, way: str, flags: list[str], **more: object) -
 def _find_assignments() -> None:
     """With `name=value` in the command, the script's other settings are in the object that has these names."""
     given = {found[2]: found[1] for word in sys.argv[1:] if (found := re.match(r"(--|)([a-zA-Z][\w.]*)=", word))}
+
+    def likeness(settings: Mapping[str, Any]) -> tuple[int, int, int]:
+        """An object with the script's defaults has the same names, but not the command's values."""
+        names = given.keys() & settings
+        return len(names), sum(f"{given[name]}{name}={settings[name]}" in sys.argv for name in names), len(settings)
+
     frame: Any = sys._getframe()
     best: dict[str, Any] = {}
     while given and frame:
@@ -185,11 +191,7 @@ def _find_assignments() -> None:
         holders += [one for name, one in {**own, **frame.f_locals}.items() if re.search("args|cfg|conf|param", name)]
         for holder in holders:
             with suppress(Exception):
-                best = max(
-                    best,
-                    dict(_flat(holder)),
-                    key=lambda found: (len(given.keys() & found), len(found)),
-                )
+                best = max(best, dict(_flat(holder)), key=likeness)
         frame = frame.f_back
     if 2 * len(given.keys() & best) > len(given):
         for name, value in best.items():

@@ -261,6 +261,25 @@ for epoch in range(3):
     assert list(spec["search"]["parameters"]) == ["lr", "dropout"]
 
 
+def test_the_present_values_are_those_of_the_command_and_not_the_defaults():
+    Path("torch").rename("unused")
+    script = """
+import sys, torch
+default_cfg = {"lr0": 0.01, "batch": 16, "epochs": 9, "momentum": 0.5, "world": 2, "unused": 0}
+cfg = {"momentum": 0.9, "world": 2} | {name: eval(value) for name, value in (one.split("=") for one in sys.argv[1:])}
+cfg["batch"] //= cfg["world"]
+torch.manual_seed(0)
+model = torch.nn.Linear(20, 1)
+optimizer = torch.optim.SGD(model.parameters(), cfg["lr0"], cfg["momentum"])
+for epoch in range(cfg["epochs"]):
+    (loss := model(torch.randn(cfg["batch"], 20)).square().mean()).backward(); optimizer.step()
+    print("val_loss", loss.item())
+"""
+    write({"train.py": script})
+    spec, _ = init("--", needs.torch_python(), "train.py", "lr0=0.003", "batch=8", "epochs=3")
+    assert spec["search"]["start"] == [{"lr0": 0.003, "momentum": 0.9, "batch": 8}]
+
+
 def test_the_remedies_of_a_rehearsal_lead_to_a_spec_that_passes():
     script = """
 import json, os, time

@@ -141,8 +141,9 @@ pub(super) fn item_yaml(item: &[String]) -> String {
 pub(super) fn settings(command: &[String], survey: &Survey) -> Vec<Setting> {
     let mut all = survey.settings.clone();
     all.retain(|one| !one.name.starts_with("hydra.") && !one.flags.is_empty());
-    all.sort_by_key(|one| one.way);
+    // The command's own number comes before one that was found in the script, which may be a default or a scaled value.
     all.extend(written_in(command, survey));
+    all.sort_by_key(|one| one.way);
     let mut flags = std::collections::BTreeSet::new();
     all.retain(|one| {
         let is_new = !flags.contains(&one.flags[0]);
