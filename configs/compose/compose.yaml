@@ -3,7 +3,7 @@
 name: bonfire
 
 x-image: &image
-  image: ${BONFIRE_IMAGE:-bonfire:0.4.0}
+  image: ${BONFIRE_IMAGE:-bonfire:0.5.0}
 
 services:
   coordinator:
