@@ -9,28 +9,35 @@ from support.paths import BONFIRE, RELEASED
 from support.waiting import wait_until
 
 HERE = {"kind": "sweep", "version": 1, "name": "job", "command": ["true"], "workdir": "here"}
+# If a program has files, today's client adds the folder of the project, which the released versions lack.
+WITH_FILES = HERE | {"workdir": "shared"}
+SHARED = WITH_FILES | {"files": []}
+RETRIED = HERE | {"retry": {"lost": 100}}
 
 
 @pytest.mark.parametrize("log_bytes", [1 << 24, 1 << 12], ids=["log", "snapshot"])
 @pytest.mark.parametrize(
-    ("known", "unknown"),
+    ("known", "client_of_known", "unknown"),
     [
-        pytest.param(HERE | {"workdir": "shared"}, HERE, marks=pytest.mark.released(commit="b6207bfa")),
-        pytest.param(HERE, HERE | {"retry": {"lost": 100}}, marks=pytest.mark.released(commit="b6fe9fbe")),
+        pytest.param(SHARED, BONFIRE, HERE, marks=pytest.mark.released(commit="b6207bfa")),
+        pytest.param(SHARED, BONFIRE, WITH_FILES, marks=pytest.mark.released(commit="b6fe9fbe")),
+        # Today's client would add hashes to a job in place, which that version lacks.
+        pytest.param(HERE, RELEASED, RETRIED, marks=pytest.mark.released(commit="b6fe9fbe")),
     ],
 )
-def test_a_coordinator_stops_only_at_a_field_that_it_lacks(tmp_path, known, unknown, log_bytes):
+def test_a_coordinator_stops_only_at_a_field_that_it_lacks(tmp_path, known, client_of_known, unknown, log_bytes):
     config = tmp_path / "coordinator.toml"
     config.write_text(f"[limits]\nsnapshot_log_bytes = {log_bytes}\n")
     flags = ["--config", str(config)]
     file = tmp_path / "project/job.yaml"
     file.parent.mkdir()
     with coordinators(tmp_path, more=flags) as three:
-        old = min(set(three.ports) - {three.leader()})
+        old, third = sorted(set(three.ports) - {three.leader()})
 
         def submit(spec):
             file.write_text(json.dumps(spec))
-            return three.attempt("sweep", "submit", file)
+            client = client_of_known if spec == known else BONFIRE
+            return three.execute([client, *three.command("sweep", "submit", file)[1:]])
 
         def start_released():
             three.kill(old)
@@ -50,9 +57,13 @@ def test_a_coordinator_stops_only_at_a_field_that_it_lacks(tmp_path, known, unkn
 
         submit_and_store(known)
         start_released()
-        three.wait()
-        assert submit(known).returncode == 0
+        wait_until(lambda: three.listens(old), details=three.logs)
         assert "is an older version of bonfire" in submit(unknown).stderr
+        # A coordinator responds before it applies its log. Without the third, each change shows that the old one is still there.
+        three.kill(third)
+        for _ in range(3):
+            assert submit(known).returncode == 0
+        three.start(third, *flags)
         assert three.processes[old].poll() is None
         three.kill(old)
         three.start(old, *flags)
