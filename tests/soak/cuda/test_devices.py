@@ -50,14 +50,18 @@ def test_steps_do_not_wait_and_later_trials_compile_nothing(tmp_path):
     assert not any(one.values("download") or "0" in one.values("wait") for one in unlogged)
 
 
-def test_members_copy_their_gradient_once_a_step_and_share_memory(machine):
+# After six steps, a member that is slower by chance may hand over all its shards but one.
+@pytest.mark.parametrize(("shards_each", "steps"), [(1, 11), (2, 6)])
+def test_members_copy_their_gradient_once_a_step_and_share_memory(machine, shards_each, steps):
     machine = machine("80,80")
-    members = machine.train("linear", "resources.workers=2", "train.virtual_shards=4", "train.log_every=100")
+    shards = f"train.virtual_shards={2 * shards_each}"
+    members = machine.train("linear", "resources.workers=2", shards, "train.log_every=100")
+    passes = shards_each * steps
     assert sorted(member.values("open")[0] for member in members) == ["GPU-0a", "GPU-1a"]
     for member in members:
-        downloads = [one.values("download") for one in member.passes()[:-2]]
-        assert downloads == [[], [str(4 * (64 * 10 + 10))]] * 11
-    first, second = (arithmetic(machine, member.passes()[:-2]) for member in members)
+        downloads = [one.values("download") for one in member.passes()[:passes]]
+        assert downloads == ([[]] * (shards_each - 1) + [[str(4 * (64 * 10 + 10))]]) * steps
+    first, second = (arithmetic(machine, member.passes()[:passes]) for member in members)
     assert first == second and all(first)
     assert "2 of them exchange through shared memory" in machine.output("trial", "logs", "last")
 
