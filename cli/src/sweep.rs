@@ -108,7 +108,7 @@ pub async fn optimism(link: &Link, document: &SweepDocument) -> Option<String> {
     let spec = documents::spec(&link.fleet, &document.sweep).await.ok()?;
     (spec.supports_confirm() && spec.confirm().is_none()).then(|| {
         format!(
-            "The best value of {compared} trials is optimistic; search.confirm trains the best ones again with other seeds.\n\
+            "The best value of {compared} trials is optimistic; search.confirm retrains the best ones with other seeds.\n\
              To add it: bonfire sweep edit {} --set search.confirm.seeds=5{}",
             document.sweep,
             link.flags()

@@ -218,8 +218,13 @@ fn datasets_and_feature_views_do_not_replace_each_other() {
 fn the_digits_are_learned() {
     let fleet = Fleet::new();
     let spec = repository().join("configs/digits.yaml");
-    let outcome = fleet.run(["run", spec.to_str().unwrap(), "--quiet", "-o", "json"]);
-    let document = outcome.exits(0).json();
+    let shown = fleet.run(["run", spec.to_str().unwrap()]).exits(0).stdout;
+    assert!(shown.contains("is optimistic"), "{shown}");
+    // A command to copy is as long as the path of the data directory.
+    let data = fleet.data().display().to_string();
+    let mut lines = shown.lines().filter(|line| !line.contains(&data));
+    assert!(lines.all(|line| line.chars().count() <= 100), "{shown}");
+    let document = fleet.sweep("last");
     let best = document["best"]["value"].as_f64().unwrap();
     assert!(best >= 0.975, "{best}");
     assert!(document["trials"].as_array().unwrap().len() >= 20);
