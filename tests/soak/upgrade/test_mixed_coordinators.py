@@ -59,7 +59,8 @@ def test_a_coordinator_stops_only_at_a_field_that_it_lacks(tmp_path, known, clie
         start_released()
         wait_until(lambda: three.listens(old), details=three.logs)
         assert "is an older version of bonfire" in submit(unknown).stderr
-        # A coordinator responds before it applies its log. Without the third, each change shows that the old one is still there.
+        # A coordinator responds before it applies its log.
+        # Without the third, each change shows that the old one is still there.
         three.kill(third)
         for _ in range(3):
             assert submit(known).returncode == 0
