@@ -21,7 +21,7 @@ RETRIED = HERE | {"retry": {"lost": 100}}
     [
         pytest.param(SHARED, BONFIRE, HERE, marks=pytest.mark.released(commit="b6207bfa")),
         pytest.param(SHARED, BONFIRE, WITH_FILES, marks=pytest.mark.released(commit="b6fe9fbe")),
-        # Today's client would add hashes to a job in place, which that version lacks.
+        # Today's client would add hashes to a job in place, which b6fe9fbe does not know.
         pytest.param(HERE, RELEASED, RETRIED, marks=pytest.mark.released(commit="b6fe9fbe")),
     ],
 )
@@ -59,8 +59,8 @@ def test_a_coordinator_stops_only_at_a_field_that_it_lacks(tmp_path, known, clie
         start_released()
         wait_until(lambda: three.listens(old), details=three.logs)
         assert "is an older version of bonfire" in submit(unknown).stderr
-        # A coordinator responds before it applies its log.
-        # Without the third, each change shows that the old one is still there.
+        # The old coordinator responds before it applies its log, and could still stop at an entry.
+        # With the third coordinator killed, a submission succeeds only while the old coordinator runs.
         three.kill(third)
         for _ in range(3):
             assert submit(known).returncode == 0
