@@ -119,6 +119,10 @@ async fn why(global: &Global, selector: &str) -> Outcome {
             };
             out.push_str(&format!("  attempt {}{location}: {end}\n", a.attempt));
         }
+        if let Some(time) = &why.time {
+            out.push_str(&format!("  {}: {time}\n", text::seconds(time.seconds())));
+            out.push_str(&format!("  threads: {}\n", time.threads()));
+        }
         out
     })
 }

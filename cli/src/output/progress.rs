@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bonfire_client::sweep::progress::SweepProgress;
 use bonfire_client::text;
 use bonfire_domain::cluster::TrialState;
+use bonfire_domain::time_use::PARALLEL_OVERHEAD;
 use bonfire_domain::view::WarningDocument;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
@@ -95,6 +96,8 @@ impl Display {
         let repeats = is_end && !is_json_lines() && !is_quiet();
         for warning in warnings.iter().filter(|one| !one.trials.is_empty()) {
             let shown = self.warned.get(&warning.topic);
+            // Advice on speed casts no doubt on the result.
+            let repeats = repeats && warning.topic != PARALLEL_OVERHEAD;
             if shown.is_none_or(|at| repeats && at.elapsed() >= REPEAT_AFTER) {
                 self.warned.insert(warning.topic.clone(), Instant::now());
                 self.above_bars(|| warn_always(&text::visible(&warning.line())));
@@ -166,6 +169,10 @@ fn table(progress: &SweepProgress) -> String {
     for t in &progress.running {
         let value = text::optional(t.value);
         let (length, unit) = t.length();
+        let length = match t.epochs_trained {
+            Some(_) => text::epochs(t.fractional_epochs()),
+            None => length.to_string(),
+        };
         let worker = t.worker.iter().map(|worker| format!(" on {worker}"));
         let line = format!(
             "  {}{}  {unit} {length}  {} {value}  {}",

@@ -36,7 +36,9 @@ pub async fn show(global: &Global, selector: &str) -> Outcome {
     let document = documents::trial(&link.fleet, selector).await?;
     // Old coordinators lack this document, and the rest is useful without it.
     let system = documents::of_trial(&link.fleet, &document.row.trial, "system").await;
-    let system: SystemUsage = system.unwrap_or_default();
+    let mut system: SystemUsage = system.unwrap_or_default();
+    // `trial why` has the sums of these metrics, whose means would say nothing.
+    system.retain(|key, _| !key.starts_with(bonfire_domain::time_use::PREFIX));
     let shown = Shown {
         provenance: provenance::read(&link, &document.row.trial).await.ok(),
         document,

@@ -179,6 +179,7 @@ fn create_from_state(
     let row = |sweep: &Sweep| {
         let mut row = view::sweep_row(sweep, wall);
         waiting_reasons.add(sweep.id, &mut row.reason, &mut row.loading, &mut row.step);
+        waiting_reasons.add_epochs(sweep.id, &mut row.running);
         row
     };
     let deleted = |what: &str| DocumentError::NotFound(format!("{what} was deleted"));
@@ -198,6 +199,7 @@ fn create_from_state(
                 &mut document.loading,
                 &mut document.step,
             );
+            waiting_reasons.add_epochs(id, &mut document.trials);
             if let Some(sweep) = cluster.sweep(id).filter(|_| is_sample) {
                 view::keep_sample(&mut document.trials, sweep.spec.objective.goal);
             }

@@ -8,6 +8,7 @@ use bonfire_domain::command::SweepAction;
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::select::SelectError;
 use bonfire_domain::spec::{Spec, check};
+use bonfire_domain::time_use::TimeUse;
 use bonfire_domain::view::{
     self, AttemptDocument, CheckpointDocument, DatasetDocument, LoadingDocument, SweepDocument,
     SweepRow, TrialDocument,
@@ -51,6 +52,8 @@ pub struct WhyDocument {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loading: Vec<LoadingDocument>,
     pub attempts: Vec<AttemptDocument>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<TimeUse>,
 }
 
 /// Gets the document at a path.

@@ -34,6 +34,11 @@ fn trimmed(text: &str) -> &str {
     }
 }
 
+/// Epochs with at most two decimals. They are rounded down, so that an unfinished epoch does not look complete.
+pub fn epochs(epochs: f64) -> String {
+    ((100.0 * epochs).floor() / 100.0).to_string()
+}
+
 pub fn optional(value: Option<f64>) -> String {
     value.map_or_else(|| "-".to_owned(), number)
 }

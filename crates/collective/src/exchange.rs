@@ -27,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// disconnected one: the members that it waits for may be waiting for it. This does not apply if this member only sends or only receives,
 /// because members leave after they have sent their part of a trial's last evaluation.
 const DISCONNECT_GRACE: Duration = Duration::from_secs(2);
+/// A member on the same machine usually answers sooner than a sleeping thread would wake up.
+const BUSY_WAIT_MAX: Duration = Duration::from_micros(500);
 
 /// Why a group cannot be used any more. `address`: that of another member.
 #[derive(Debug, thiserror::Error)]
@@ -261,6 +263,13 @@ pub(crate) fn exchange(
         };
         if has_moved {
             last_progress = Instant::now();
+            continue;
+        }
+        let is_local = streams[waiting_for]
+            .as_ref()
+            .is_some_and(Stream::uses_shared_memory);
+        if is_local && last_progress.elapsed() < BUSY_WAIT_MAX {
+            std::thread::yield_now();
             continue;
         }
         if is_cancelled() {

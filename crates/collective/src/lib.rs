@@ -21,4 +21,4 @@ pub use exchange::GroupError;
 pub use group::{Group, Phase, Sums, chunks};
 pub use identity::{Identity, Member};
 pub use membership::Membership;
-pub use tree::{Part, ReduceError, Tree, reduce_tree};
+pub use tree::{Part, ReduceError, Tree, additions_after_shards, reduce_tree, subtrees};

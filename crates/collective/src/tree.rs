@@ -169,7 +169,7 @@ fn join<P: Part>(left: Option<P>, right: Option<P>) -> Result<Option<P>, ReduceE
 }
 
 /// The fewest complete subtrees of `node` that cover `shards`, from left to right.
-pub(crate) fn subtrees(node: Range<u32>, shards: &Range<u32>) -> Vec<Range<u32>> {
+pub fn subtrees(node: Range<u32>, shards: &Range<u32>) -> Vec<Range<u32>> {
     if shards.end <= node.start || node.end <= shards.start || shards.is_empty() {
         return Vec::new();
     }
@@ -179,6 +179,18 @@ pub(crate) fn subtrees(node: Range<u32>, shards: &Range<u32>) -> Vec<Range<u32>>
     let middle = middle(node.start, node.end);
     let halves = [node.start..middle, middle..node.end];
     halves.map(|half| subtrees(half, shards)).concat()
+}
+
+/// For each shard of a subtree with `shards` shards, the number of larger subtrees that end with it.
+/// A sum from left to right makes so many additions after that shard.
+pub fn additions_after_shards(shards: u32) -> Vec<usize> {
+    if shards <= 1 {
+        return vec![0; shards as usize];
+    }
+    let left = middle(0, shards);
+    let mut additions = [left, shards - left].map(additions_after_shards).concat();
+    additions[shards as usize - 1] += 1;
+    additions
 }
 
 fn middle(start: u32, end: u32) -> u32 {

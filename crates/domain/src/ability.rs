@@ -134,6 +134,11 @@ const KNOWN: &[Ability] = &[
         },
         lack: "give programs the files of other sweeps (inputs): upgrade them",
     },
+    Ability {
+        name: "slots-for-models",
+        is_needed: Spec::has_slots_for_model,
+        lack: "give a built-in model several slots (resources.slots): upgrade them",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 

@@ -104,6 +104,7 @@ mod tests {
                 attempts: 1,
                 value: (number != 3).then_some(value),
                 epochs: 1,
+                epochs_trained: None,
                 steps: None,
                 parameters,
                 worker: None,

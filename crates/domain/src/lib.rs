@@ -40,6 +40,7 @@ pub mod session;
 pub mod settings;
 pub mod stacks;
 pub mod suggest;
+pub mod time_use;
 pub mod view;
 
 pub use bonfire_search as search;

@@ -16,6 +16,7 @@ pub(crate) enum Release {
     V0_3,
     V0_4,
     V0_5,
+    V0_6,
 }
 
 struct Setting {
@@ -189,6 +190,12 @@ const KNOWN: &[Setting] = &[
         name: STEPS,
         since: Release::V0_5,
         is_used: |spec| spec.step != Box::default(),
+    },
+    // For earlier coordinators, no trial of such a sweep is valid.
+    Setting {
+        name: "resources.slots of a built-in model",
+        since: Release::V0_6,
+        is_used: Spec::has_slots_for_model,
     },
 ];
 

@@ -30,7 +30,7 @@ pub use bonfire_spec::{Batch, BatchInput, BatchTarget};
 pub use builtin::{build, build_network};
 pub use burn;
 pub use custom::{About, Model, register, registered};
-pub use device::numerics::{numerics_class, threads};
+pub use device::numerics::numerics_class;
 pub use device::read::values_read;
 pub use device::{CudaGpu, HAS_GPU, HAS_TORCH, VulkanGpu, cuda_gpu, test_device, vulkan_gpus};
 pub use error::{DeviceError, SavedError, TrainError};
@@ -39,6 +39,7 @@ pub use metrics::ranking::Ranking;
 pub use metrics::{MetricName, OwnMetric};
 pub use networks::net::NetInput;
 pub use numbers::shapes::feature_ranges;
+pub use numbers::threads::{set_threads, threads};
 pub use optimise::schedule::learning_rate;
 pub use predict::importance::{Importance, RowSample};
 pub use predict::predictor::{FastPredictor, Predictor};
@@ -47,6 +48,6 @@ pub use train::device_sums::DeviceSums;
 pub use train::int8::all_reduce_int8;
 pub use train::step;
 pub use train::trainer::{
-    AnyTrainer, BinnedRows, GradientTrainer, RoundTrainer, Saved, SavedPart, ShardGradient, Sink,
-    Snapshot, StepReport, Trainer, TrainerConfig,
+    AnyTrainer, BinnedRows, FusedPass, GradientTrainer, RoundTrainer, Saved, SavedPart,
+    ShardGradient, Sink, Snapshot, StepReport, Trainer, TrainerConfig,
 };

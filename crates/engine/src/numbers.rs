@@ -1,6 +1,7 @@
-//! Flat vectors, shapes and random numbers, without tensors.
+//! Flat vectors, shapes, random numbers and threads, without tensors.
 
 pub(crate) mod blocks;
 pub(crate) mod flat;
 pub(crate) mod random;
 pub(crate) mod shapes;
+pub(crate) mod threads;

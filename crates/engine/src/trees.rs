@@ -6,6 +6,7 @@
 
 mod bins;
 mod categories;
+mod evaluation;
 pub(crate) mod forest;
 mod forust;
 mod grow;
@@ -16,7 +17,6 @@ mod split;
 mod table;
 pub(crate) mod tree;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use bonfire_spec::Batch;
@@ -31,8 +31,9 @@ use crate::numbers::random::hash;
 use crate::train::trainer::{
     BinnedRows, RoundTrainer, Saved, SavedPart, Snapshot, StepReport, Trainer,
 };
+use evaluation::ScoreCache;
 use forest::Forest;
-use loss::{learned_outputs, predictions};
+use loss::predictions;
 use rows::{AllRows, Rows, values_of};
 
 /// Trains trees, one round in each step.
@@ -48,9 +49,7 @@ pub(crate) struct Booster {
 
 struct Training {
     rows: Rows,
-    /// For each batch that was evaluated, by the digest of its input: the number of trees then, and their outputs. The next evaluation only
-    /// adds the newer trees.
-    evaluated: HashMap<blake3::Hash, (usize, Vec<f32>)>,
+    evaluated: ScoreCache,
 }
 
 impl Booster {
@@ -87,7 +86,7 @@ impl RoundTrainer for Booster {
         let rows = rows.0.downcast().map_err(|_| SavedError::Trees)?;
         self.training = Some(Training {
             rows: Rows::new(rows, &mut self.forest, &self.info.loss_function)?,
-            evaluated: HashMap::new(),
+            evaluated: ScoreCache::default(),
         });
         Ok(())
     }
@@ -122,28 +121,6 @@ impl RoundTrainer for Booster {
     }
 }
 
-/// See [`Trainer::predict`].
-fn predict(
-    forest: &Forest,
-    training: Option<&mut Training>,
-    loss: &LossFunction,
-    batch: &Batch,
-) -> Result<Vec<f32>, TrainError> {
-    let values = values_of(batch, forest.inputs)?;
-    let start = || (0, forest.base.repeat(batch.rows));
-    let mut once = start();
-    let (trees, scores) = match training {
-        Some(training) => {
-            let digest = blake3::hash(bytemuck::cast_slice(values));
-            training.evaluated.entry(digest).or_insert_with(start)
-        }
-        None => &mut once,
-    };
-    forest.add_trees(*trees, values, scores);
-    *trees = forest.trees.len();
-    Ok(predictions(scores, &batch.target, loss).0)
-}
-
 impl Trainer for Booster {
     fn info(&self) -> &ModelInfo {
         &self.info
@@ -155,21 +132,22 @@ impl Trainer for Booster {
     }
 
     fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
-        predict(&self.forest, None, &self.info.loss_function, batch)
+        let mut scores = self.forest.base.repeat(batch.rows);
+        self.forest
+            .add_trees(0, values_of(batch, self.forest.inputs)?, &mut scores);
+        Ok(predictions(&scores, &batch.target, &self.info.loss_function).0)
     }
 
     fn evaluate(
         &mut self,
         next: &mut dyn FnMut(&mut Batch) -> bool,
     ) -> Result<Vec<(MetricName, f64)>, TrainError> {
-        let loss = &self.info.loss_function;
-        let rounds = self.forest.trees.len() / learned_outputs(loss).len();
-        self.info.evaluate(rounds as u64, next, &mut |batch| {
-            let rows = batch.rows;
-            let checked = loss.check(&batch.target, batch.rows);
-            checked.map_err(|problem| TrainError::Batch { rows, problem })?;
-            predict(&self.forest, self.training.as_mut(), loss, batch)
-        })
+        let mut unkept = ScoreCache::default();
+        let cache = self
+            .training
+            .as_mut()
+            .map_or(&mut unkept, |training| &mut training.evaluated);
+        cache.evaluate(&self.forest, &self.info, next)
     }
 
     fn snapshot(&mut self) -> Result<Snapshot, TrainError> {

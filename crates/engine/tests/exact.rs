@@ -1,4 +1,4 @@
-//! The same training gives the same bits: after a resume, with any distribution of the virtual shards, and with any number of threads.
+//! The same training gives the same bits: after a resume, and with any distribution of the virtual shards.
 #![allow(clippy::unwrap_used)]
 
 use bonfire_collective::Tree;
@@ -174,45 +174,6 @@ fn members_and_order_of_shards_do_not_change_bits() {
             "the number of virtual shards changes the result"
         );
     }
-}
-
-/// Compares the results of one and of two threads. Each runs in its own process, because the thread pool is fixed when a process starts.
-#[test]
-fn threads_do_not_change_bits() {
-    let digest = |threads: &str| {
-        let output = std::process::Command::new(std::env::current_exe().unwrap())
-            .args([
-                "exact::print_digest_of_all_models",
-                "--exact",
-                "--nocapture",
-            ])
-            .env("RAYON_NUM_THREADS", threads)
-            .output()
-            .unwrap();
-        let text = String::from_utf8(output.stdout).unwrap();
-        let start = text.find("digest=").expect("a digest");
-        text[start + 7..start + 71].to_owned()
-    };
-    assert_eq!(digest("1"), digest("2"));
-}
-
-/// [`threads_do_not_change_bits`] runs this in another process and reads the output. The last model is large enough for loops to be split
-/// among threads.
-#[test]
-#[allow(clippy::print_stdout)]
-fn print_digest_of_all_models() {
-    let _lock = lock_training();
-    let mut wide = mlp();
-    if let bonfire_spec::spec::ModelSpec::Mlp { hidden, .. } = &mut wide.spec.model {
-        *hidden = vec![300, 300];
-    }
-    let mut hasher = blake3::Hasher::new();
-    for toy in every_model().into_iter().chain([wide]) {
-        let (state, ..) = train_uninterrupted(&toy, 2);
-        hasher.update(&state.weights).update(&state.optimizer);
-    }
-    assert!(hasher.count() > 1_000_000, "too small to be split");
-    println!("digest={}", hasher.finalize().to_hex());
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 mod autocast;
 mod exact;
+mod fused;
 mod half;
 mod learning;
 mod local;
 mod predictor;
 mod refusals;
 mod support;
+mod threads;
 mod trees;

@@ -8,6 +8,8 @@ use bonfire_engine::{
 use bonfire_spec::dataset::{Encoding, OutputShape};
 use bonfire_spec::spec::{DeviceSpec, Spec, check};
 
+use crate::threads::check_changing_threads;
+
 const TOWNS: usize = 40;
 const INPUT: InputShape = InputShape::Features(4);
 
@@ -158,6 +160,30 @@ fn resuming_on_other_threads_gives_the_same_trees() {
             half != whole && on_threads(3, Some(&half), 4..8) == whole,
             "{settings}"
         );
+    }
+}
+
+#[test]
+fn threads_may_change_between_rounds() {
+    for (version, classes, count) in [(2, 1, 40_000), (2, 4, 9_000), (1, 2, 40_000)] {
+        let mut spec = spec("row_share: 0.9");
+        spec.train.trees_version = Some(version);
+        check_changing_threads(&format!("version {version}, {classes} classes"), |change| {
+            change();
+            let mut trainer = train(&spec, classes, count, None, 0..0);
+            let mut results = Vec::new();
+            for round in 0..8 {
+                change();
+                let mut batches = (0..100).map(|seed| rows(seed % 90, 64, classes));
+                let mut next =
+                    |batch: &mut Batch| batches.next().map(|next| *batch = next).is_some();
+                results.push((
+                    trainer.round(round).unwrap(),
+                    trainer.evaluate(&mut next).unwrap(),
+                ));
+            }
+            (results, trainer.save().unwrap())
+        });
     }
 }
 

@@ -4,6 +4,7 @@ pub mod account;
 pub mod address;
 pub mod cgroup;
 pub mod clock;
+pub mod cpu_load;
 pub mod disk;
 pub mod output;
 pub mod pod;

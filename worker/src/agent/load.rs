@@ -160,6 +160,7 @@ impl Loader {
             program: None,
             member: None,
             gpu: None,
+            threads: Default::default(),
         })
     }
 
@@ -210,6 +211,7 @@ impl Loader {
         Ok(Loaded {
             begin: Box::new(Begin {
                 gpu: self.gpu_of(&order, spec)?,
+                threads: self.threads_of(&order, spec),
                 member,
                 order: *order,
                 data,

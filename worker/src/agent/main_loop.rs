@@ -408,6 +408,7 @@ impl Agent {
 
     /// Sends metrics and log lines, and the events that do not have to wait for them.
     fn flush(&mut self) {
+        self.supervisors.lend_cores();
         self.reports.flush();
         self.supervisors.note_acknowledged(&self.session);
         let job_time = self.lifetime.job_time(self.clock.now());

@@ -1,5 +1,5 @@
 //! Manages the executor process of a slot. The process is reused after an attempt that ended normally, and replaced otherwise. A model
-//! on a GPU, and a program with an account, get a process of their own.
+//! on a GPU or with fixed threads, and a program with an account, get a process of their own.
 //!
 //! Each slot has its own task, which also checks the limits of the running attempt, and finds out why a process ended.
 
@@ -21,9 +21,9 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::LogLine;
 use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Digest, Slot};
-use bonfire_runtime::machine::clock;
+use bonfire_runtime::machine::{account, clock};
 use bonfire_runtime::protocol::ends::before_uploads;
-use bonfire_runtime::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder};
+use bonfire_runtime::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder, Threads};
 use bonfire_runtime::protocol::leftovers::kill_leftovers;
 use tokio::sync::{mpsc, oneshot};
 
@@ -33,7 +33,7 @@ use self::process::{Process, ProcessOutput};
 use self::usage::UsageMeter;
 use self::watch::RunningProgram;
 use crate::config::ExecutorConfig;
-use crate::launch::Launch;
+use crate::launch::{Launch, THREADS_VARIABLE};
 
 pub use self::spawn::Spawner;
 pub use self::task::run_slot;
@@ -231,14 +231,7 @@ impl SlotState {
     fn handle_order(&mut self, order: SlotOrder) {
         let order = match order {
             SlotOrder::Begin { begin, limits } => {
-                let account = begin
-                    .program
-                    .as_ref()
-                    .and_then(|program| program.account.clone());
-                let of_account = account.map(|name| {
-                    vec![(bonfire_runtime::machine::account::VARIABLE.to_owned(), name)]
-                });
-                self.select_process(of_account.or(begin.gpu.clone().map(|gpu| gpu.variables)));
+                self.select_process(own_variables(&begin));
                 let now = Instant::now();
                 self.current = Some(CurrentAttempt {
                     id: begin.order.id,
@@ -422,4 +415,19 @@ impl SlotState {
                 .push((Some(current.id), SlotEvent::Died(end)));
         }
     }
+}
+
+/// The environment variables of an attempt that needs a process of its own.
+fn own_variables(begin: &Begin) -> Option<Vec<(String, String)>> {
+    if let Some(name) = begin
+        .program
+        .as_ref()
+        .and_then(|program| program.account.clone())
+    {
+        return Some(vec![(account::VARIABLE.to_owned(), name)]);
+    }
+    if let Threads::Fixed(count) = begin.threads {
+        return Some(vec![(THREADS_VARIABLE.to_owned(), count.to_string())]);
+    }
+    begin.gpu.as_ref().map(|gpu| gpu.variables.clone())
 }

@@ -6,6 +6,7 @@ mod attempt;
 mod events;
 mod health;
 mod keep;
+mod lending;
 mod losses;
 mod release;
 mod reupload;
@@ -27,7 +28,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::attempt::{ActiveAttempt, checkpoint_input, event_input, limits};
 use self::health::{Diagnosis, allow_start};
 pub(super) use self::unsent::UnsentAttempt;
-use bonfire_runtime::protocol::frames::{Begin, ExecutorOrder};
+use bonfire_runtime::protocol::frames::{Begin, ExecutorOrder, Threads};
 use bonfire_runtime::protocol::specs::SpecCache;
 
 use super::blobs::cache::Pin;
@@ -163,6 +164,7 @@ impl SlotSupervisors {
         attempt.limits = limits(&spec);
         attempt.program = losses::ProgramAtRisk::of(&spec, &order);
         attempt.uploads.retention = QueueRetention::new(&spec, &order);
+        attempt.cores = attempt.loader.cores_of(&order, &spec);
         attempt.devices = attempt.loader.gpus_of(&order, &spec);
         let has_checkpoint_files = order
             .from
@@ -218,6 +220,7 @@ impl SlotSupervisors {
         attempt.loading = None;
         attempt.pins = pins;
         attempt.has_begun = true;
+        attempt.lent_cores = matches!(begin.threads, Threads::Elastic { .. }).then_some(0);
         let limits = attempt.limits;
         if orders.try_send(SlotOrder::Begin { begin, limits }).is_err() {
             attempt.end = Some(failed(Failure::Io, "the slot accepts no orders"));

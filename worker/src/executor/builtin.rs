@@ -10,5 +10,7 @@ mod models;
 pub mod noop;
 mod predictions;
 pub mod prepare;
+mod stopwatch;
+mod threads;
 pub mod train;
 mod training_group;

@@ -137,6 +137,7 @@ impl Executor {
                 ExecutorOrder::End { .. }
                 | ExecutorOrder::Meet(_)
                 | ExecutorOrder::Attach(_)
+                | ExecutorOrder::Lend(_)
                 | ExecutorOrder::GpusIdle(_) => {}
             }
         }

@@ -110,6 +110,7 @@ impl Rig {
             begin: Box::new(Begin {
                 member: None,
                 gpu: None,
+                threads: Default::default(),
                 order,
                 data: Vec::new(),
                 resume: None,

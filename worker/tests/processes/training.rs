@@ -110,6 +110,7 @@ impl Training {
         let begin = Begin {
             member: None,
             gpu: None,
+            threads: Default::default(),
             order,
             data: vec![self.data.clone()],
             resume: from.map(local_checkpoint),

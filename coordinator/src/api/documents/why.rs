@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use bonfire_domain::cluster::{Sweep, SweepState};
-use bonfire_domain::view::{LoadingDocument, PoolDocument, StepDocument};
-use bonfire_domain::{SweepId, pace, select, view};
+use bonfire_domain::time_use::TimeUse;
+use bonfire_domain::view::{LoadingDocument, PoolDocument, StepDocument, TrialRow, TrialStatus};
+use bonfire_domain::{SweepId, TrialId, pace, select, view};
 use bonfire_proto::wire::Document;
 use serde_json::json;
 
@@ -20,9 +21,24 @@ pub(super) struct WaitingReasons {
     pub(super) reasons: BTreeMap<SweepId, String>,
     loading: BTreeMap<SweepId, Vec<LoadingDocument>>,
     steps: BTreeMap<SweepId, StepDocument>,
+    epochs_trained: BTreeMap<TrialId, f64>,
 }
 
 impl WaitingReasons {
+    /// Says in the rows of running trials how far their current epoch is.
+    pub(super) fn add_epochs(&self, sweep: SweepId, rows: &mut [TrialRow]) {
+        for row in rows
+            .iter_mut()
+            .filter(|row| row.state == TrialStatus::Running)
+        {
+            let id = TrialId {
+                sweep,
+                number: row.number,
+            };
+            row.epochs_trained = self.epochs_trained.get(&id).copied();
+        }
+    }
+
     /// Sets these fields of a sweep's document.
     pub(super) fn add(
         &self,
@@ -99,12 +115,17 @@ pub(super) async fn waiting_reasons(
             .collect();
         let loading = view.leader.map(|leader| leader.loading_of_sweeps(cluster));
         let loading = loading.unwrap_or_default();
+        let epochs_trained = view
+            .leader
+            .map(|leader| leader.epochs_trained(cluster))
+            .unwrap_or_default();
         if let Some(problem) = &conditions.problem {
             let reasons = sweeps.iter().map(|s| (s.id, problem.clone())).collect();
             return WaitingReasons {
                 reasons,
                 loading,
                 steps,
+                epochs_trained,
             };
         }
         let reasons = view.leader.map(|leader| leader.why_sweeps(cluster, sweeps));
@@ -130,6 +151,7 @@ pub(super) async fn waiting_reasons(
             reasons,
             loading,
             steps,
+            epochs_trained,
         }
     });
     Ok(read.await?)
@@ -158,19 +180,22 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
             reasons.extend(conditions.notices(view));
             reasons.extend(conditions.problem);
         }
-        let is_group = sweep.is_some_and(|sweep| sweep.spec.resources.workers > 1);
-        let group = is_group.then_some(id);
+        let is_built_in = view
+            .cluster
+            .sweep(id.sweep)
+            .is_some_and(|sweep| sweep.spec.program.is_none());
+        let built_in = is_built_in.then_some(id);
         let loading = view.leader.map(|l| l.loading_of_trial(view.cluster, id));
         let revision = view.cluster.applied().0;
-        Ok::<_, DocumentError>((document, reasons, loading, group, revision))
+        Ok::<_, DocumentError>((document, reasons, loading, built_in, revision))
     });
-    let (document, mut reasons, loading, group, revision) = read.await??;
+    let (document, mut reasons, loading, built_in, revision) = read.await??;
     // The other reasons are useful even if the metrics cannot be read.
-    let slow_member = match group {
+    let usage = match built_in {
         Some(id) => system::usage(context, vec![id]).await.ok(),
         None => None,
     };
-    let slow_member = slow_member.as_ref().and_then(pace::slow_member);
+    let slow_member = usage.as_ref().and_then(pace::slow_member);
     reasons.extend(slow_member.clone());
     let mut document = json!({
         "trial": document.row.trial,
@@ -180,6 +205,11 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
     });
     if let Some(loading) = loading.filter(|loading| !loading.is_empty()) {
         document["loading"] = json!(loading);
+    }
+    if let Some(time) = usage.as_ref().and_then(TimeUse::of) {
+        document["time"] = json!(time);
+        document["time_shares"] = time.to_string().into();
+        document["threads"] = time.threads().into();
     }
     if let Some(text) = slow_member {
         document["slow_member"] = text.into();

@@ -406,10 +406,19 @@ async fn tell_progress(context: &Context, batch: &ReportBatch) {
             trial: batch.trial,
             attempt: batch.attempt,
         };
+        let epochs = batch
+            .points
+            .iter()
+            .map(|point| point.epoch)
+            .fold(0.0, f64::max);
         // If the main loop is busy, the next batch makes up for this one.
         let _ = context
             .app
-            .send(Input::Leader(leader::Input::Progress { id, progress }))
+            .send(Input::Leader(leader::Input::Progress {
+                id,
+                progress,
+                epochs,
+            }))
             .await;
     }
 }

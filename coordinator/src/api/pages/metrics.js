@@ -163,7 +163,8 @@ export function metricsView(runs, { objective, compares } = {}) {
 
 /** The use of processors, memory and GPUs. `usage`: mean and peak by key, if the coordinator has calculated them. */
 export function resourcesView(curves, usage = {}) {
-  const keys = [...curves.keys()].filter(isSystem);
+  // The facts of a trial have the sums of `system.time.*`, whose means would say nothing.
+  const keys = [...curves.keys()].filter((key) => isSystem(key) && !key.startsWith("system.time."));
   if (keys.length === 0) return null;
   const row = (key) => {
     const values = curves.get(key).values.filter(Number.isFinite);

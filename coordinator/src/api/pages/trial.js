@@ -153,6 +153,8 @@ export function trialPage(sweepName, wanted) {
       ["Slow member", !isOpen() && why.slow_member],
       ["Started", when(trial.attempt_history[0]?.started)],
       ["Worker", trial.worker],
+      ["Time spent", why.time_shares],
+      ["Threads", why.threads],
       ["Time limit", trial.spec?.limits?.time !== "none" && trial.spec?.limits?.time],
       ["Experiment", related && experimentLink(related.run.experiment, related.experiment.name)],
       ["Dataset", dataset && link(`/datasets/${escaped(`${dataset}@${trial.dataset}`)}`, dataset)],

@@ -35,8 +35,8 @@ pub struct SweepProgress {
     pub warnings: Vec<WarningDocument>,
     /// Empty if only counts are known.
     pub rungs: Vec<RungDocument>,
-    /// Epochs of all trials.
-    pub epochs: u64,
+    /// Epochs of all trials, including the fractions of current epochs.
+    pub epochs: f64,
     /// The highest number of running trials so far, which is an estimate of the number of slots.
     pub(super) slots: u32,
 }
@@ -65,7 +65,11 @@ impl SweepProgress {
             running: running.take(RUNNING_MAX).cloned().collect(),
             warnings: document.warnings.clone(),
             rungs: document.rungs.clone(),
-            epochs: document.trials.iter().map(|t| t.epochs).sum(),
+            epochs: document
+                .trials
+                .iter()
+                .map(TrialRow::fractional_epochs)
+                .sum(),
             time_limit: None,
             slots: 0,
         }
@@ -87,7 +91,7 @@ impl SweepProgress {
             running: row.running.clone(),
             warnings: row.warnings.clone(),
             rungs: Vec::new(),
-            epochs: 0,
+            epochs: 0.0,
             time_limit: None,
             slots: 0,
         }
@@ -186,6 +190,12 @@ impl SweepProgress {
         if !states.is_empty() {
             parts.push(states.join(", "));
         }
+        if let [only] = &self.running[..]
+            && total == 1
+            && only.epochs_trained.is_some()
+        {
+            parts.push(format!("epoch {}", text::epochs(only.fractional_epochs())));
+        }
         parts.extend(self.rungs_reached());
         parts.extend(
             self.reason
@@ -235,7 +245,7 @@ mod tests {
             running: vec![],
             warnings: vec![],
             rungs: vec![],
-            epochs: 0,
+            epochs: 0.0,
             time_limit: None,
             slots: 0,
         }
@@ -278,11 +288,11 @@ mod tests {
             rung(3, 2, Some(3)),
             rung(9, 0, Some(1)),
         ];
-        progress.epochs = 14; // of 9 + 2 * 3 + 6 * 1
+        progress.epochs = 14.0; // of 9 + 2 * 3 + 6 * 1
         let line = "a-1: 9 of 9 trials; 2 running, 7 paused; rungs 1: 8, 3: 2; best valid.loss 0.5 by a-1/7; 10 s; about 5 s left";
         assert_eq!(progress.line(), line);
         progress.rungs.truncate(1);
-        progress.epochs = 6;
+        progress.epochs = 6.0;
         let line = "a-1: 9 of 9 trials; 2 running, 7 paused; best valid.loss 0.5 by a-1/7; 10 s; about 5 s left";
         assert_eq!(progress.line(), line);
     }

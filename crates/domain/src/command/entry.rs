@@ -11,6 +11,7 @@ use crate::spec::Spec;
 pub const COMMAND_FORMAT: u16 = 1;
 const SINCE_0_3: u16 = 2;
 const SINCE_0_5: u16 = 3;
+const SINCE_0_6: u16 = 4;
 
 /// Version 0.4.0 has no format of its own. This command changes nothing, and is one that version 0.3.0 cannot decode.
 const STOPS_0_3: Command = Command::ReleaseSlot {
@@ -30,7 +31,7 @@ const STOPS_0_3: Command = Command::ReleaseSlot {
 pub enum DecodeError {
     #[error("it has {found} bytes, fewer than a format number")]
     Short { found: usize },
-    #[error("it has format {found}, and this version reads up to {SINCE_0_5}")]
+    #[error("it has format {found}, and this version reads up to {SINCE_0_6}")]
     Format { found: u16 },
     #[error("it cannot be decoded: {0}")]
     Postcard(String),
@@ -43,6 +44,7 @@ pub fn encode(commands: &[Command]) -> Vec<u8> {
         Some(Release::V0_3) => (SINCE_0_3, None),
         Some(Release::V0_4) => (SINCE_0_3, Some(STOPS_0_3)),
         Some(Release::V0_5) => (SINCE_0_5, None),
+        Some(Release::V0_6) => (SINCE_0_6, None),
     };
     let commands: Vec<&Command> = commands.iter().chain(&marker).collect();
     let mut bytes = format.to_le_bytes().to_vec();
@@ -76,7 +78,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Command>, DecodeError> {
         return Err(DecodeError::Short { found: bytes.len() });
     };
     let found = u16::from_le_bytes(*format);
-    if !(COMMAND_FORMAT..=SINCE_0_5).contains(&found) {
+    if !(COMMAND_FORMAT..=SINCE_0_6).contains(&found) {
         return Err(DecodeError::Format { found });
     }
     postcard::from_bytes(body).map_err(|e| DecodeError::Postcard(e.to_string()))

@@ -83,6 +83,8 @@ pub enum Input {
     Progress {
         id: AttemptId,
         progress: crate::cluster::Progress,
+        /// Completed epochs, including the fraction of the current one.
+        epochs: f64,
     },
     /// These blobs have been deleted on all nodes.
     BlobsDeleted { chunks: Vec<Digest> },

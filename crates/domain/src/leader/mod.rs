@@ -259,7 +259,12 @@ impl Leader {
                 self.readings.add_loads(time, cluster, worker, &status.gpus);
                 self.heartbeat(time, cluster, worker, status)
             }
-            Input::Progress { id, progress } => {
+            Input::Progress {
+                id,
+                progress,
+                epochs,
+            } => {
+                self.readings.add_epochs(cluster, id, epochs);
                 self.readings.add_progress(cluster, id, progress);
                 vec![]
             }

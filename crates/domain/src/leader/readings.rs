@@ -10,7 +10,7 @@ use crate::cluster::{Day, GpuTime, MeasuredLoad, Progress};
 use crate::command::Command;
 use crate::order::GpuLoad;
 use crate::placement::gpu_share;
-use crate::{AttemptId, Cluster, Now, WorkerId};
+use crate::{AttemptId, Cluster, Now, TrialId, WorkerId};
 
 const LOADS_EVERY_MS: u64 = 60_000;
 const PROGRESS_EVERY_MS: u64 = 3_000;
@@ -27,6 +27,10 @@ pub(super) struct Readings {
     loads_written: Now,
     progress: BTreeMap<AttemptId, Progress>,
     progress_written: Now,
+    /// How far built-in models have come. This is only shown, and never written to the log.
+    epochs: BTreeMap<AttemptId, f64>,
+    /// The length of `epochs` after ended attempts were last removed.
+    epochs_kept: usize,
 }
 
 impl Readings {
@@ -71,6 +75,20 @@ impl Readings {
         self.idle.remove(&worker);
     }
 
+    pub(super) fn add_epochs(&mut self, cluster: &Cluster, id: AttemptId, epochs: f64) {
+        // Programs number their epochs in their own ways.
+        let sweep = cluster.sweep(id.trial.sweep);
+        if !epochs.is_finite() || sweep.is_none_or(|sweep| sweep.spec.program.is_some()) {
+            return;
+        }
+
+        self.epochs.insert(id.without_member(), epochs);
+        if self.epochs.len() > 2 * self.epochs_kept {
+            self.epochs.retain(|id, _| cluster.current(*id).is_some());
+            self.epochs_kept = self.epochs.len();
+        }
+    }
+
     /// Trials of a search for an objective show their evaluations instead.
     pub(super) fn add_progress(&mut self, cluster: &Cluster, id: AttemptId, progress: Progress) {
         let Some(sweep) = cluster.sweep(id.trial.sweep) else {
@@ -95,6 +113,16 @@ impl Readings {
 }
 
 impl Leader {
+    /// The epochs of each running built-in trial, including the fraction of the current epoch.
+    pub fn epochs_trained(&self, cluster: &Cluster) -> BTreeMap<TrialId, f64> {
+        self.readings
+            .epochs
+            .iter()
+            .filter(|(id, _)| cluster.current(**id).is_some())
+            .map(|(id, epochs)| (id.trial, *epochs))
+            .collect()
+    }
+
     /// For how long an attempt has held a GPU without work, as far as this leader has seen.
     pub fn idle_ms(
         &self,

@@ -17,6 +17,9 @@ pub struct TrialRow {
     pub attempts: u32,
     pub value: Option<f64>,
     pub epochs: u64,
+    /// For a running built-in trial: its epochs at its last logged step, with the fraction of the current epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epochs_trained: Option<f64>,
     /// Set for a program that counts steps instead of epochs. With `unit: step`, `epochs` has the same number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub steps: Option<u64>,
@@ -63,6 +66,11 @@ impl TrialRow {
     pub fn length(&self) -> (u64, &'static str) {
         self.steps
             .map_or((self.epochs, "epoch"), |steps| (steps, "step"))
+    }
+
+    /// The epochs so far, with the fraction of the current epoch if that is known.
+    pub fn fractional_epochs(&self) -> f64 {
+        self.epochs_trained.unwrap_or(0.0).max(self.epochs as f64)
     }
 
     /// Compares two trials. Those that meet the requirements, or may do so, come first and are ordered by value. The others follow, ordered
@@ -130,6 +138,7 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
         attempts: trial.attempt.0,
         value: sweep.value_of(trial),
         epochs: epochs(sweep, trial),
+        epochs_trained: None,
         steps: steps(sweep, trial),
         parameters: parameters_json(&trial.parameters),
         worker: worker.filter(|name| !name.is_empty()),

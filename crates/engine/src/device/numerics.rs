@@ -30,11 +30,6 @@ fn cache() -> String {
     format!("{bytes}/{ways}/{}", first_level.cache_line_bytes.max(64))
 }
 
-/// The number of threads with which this process computes.
-pub fn threads() -> u32 {
-    rayon::current_num_threads() as u32
-}
-
 /// The CPU's model name, as the system reports it.
 pub(crate) fn cpu_name() -> String {
     let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();

@@ -11,11 +11,13 @@ pub(crate) const SHORT: usize = 512;
 const TERMS_MAX: usize = 4_096;
 /// With this many results, one thread for each keeps a GPU busy.
 const RESULTS_ENOUGH: usize = 1 << 16;
+/// From this length on, burn sums on several threads of a CPU.
+const DIVIDED_BY_BURN: usize = 1 << 22;
 
 /// The sum of all values, shape `[1]`.
 pub(crate) fn sum(mut values: Tensor<2>) -> Tensor<1> {
     if is_cpu(&values.device()) {
-        return values.sum();
+        return sum_on_cpu(values);
     }
     for dim in 0..2 {
         if values.dims()[dim] != 1 {
@@ -23,6 +25,16 @@ pub(crate) fn sum(mut values: Tensor<2>) -> Tensor<1> {
         }
     }
     values.reshape([1])
+}
+
+/// burn divides a very long sum among its threads, and the bits then depend on their number.
+fn sum_on_cpu(values: Tensor<2>) -> Tensor<1> {
+    if values.shape().num_elements() >= DIVIDED_BY_BURN
+        && let Ok(one_thread) = rayon::ThreadPoolBuilder::new().num_threads(1).build()
+    {
+        return one_thread.install(|| values.sum());
+    }
+    values.sum()
 }
 
 /// `values.sum_dim(dim)` in f32.

@@ -3,8 +3,8 @@
 use burn::backend::flex::FlexTensor;
 use burn::tensor::Tensor;
 
-use super::operation::{Values, flat, has_kernels, on_tensors};
-use super::vector::{LIGHT_CHUNK, generate};
+use super::operation::{Values, channels_first, channels_last, flat, has_kernels, on_tensors};
+use super::vector::{CHUNK, generate};
 
 /// `a + b`. burn computes it if their shapes or formats differ.
 pub(crate) fn add<const D: usize>(a: Tensor<D>, b: Tensor<D>) -> Tensor<D> {
@@ -17,7 +17,7 @@ pub(crate) fn add<const D: usize>(a: Tensor<D>, b: Tensor<D>) -> Tensor<D> {
         let [a, b] = terms.map(Values::<f32>::of);
         let sums = generate(
             a.len(),
-            LIGHT_CHUNK,
+            CHUNK,
             #[inline(always)]
             |start, sums: &mut [f32]| {
                 for ((sum, a), b) in sums.iter_mut().zip(&a[start..]).zip(&b[start..]) {
@@ -27,4 +27,14 @@ pub(crate) fn add<const D: usize>(a: Tensor<D>, b: Tensor<D>) -> Tensor<D> {
         );
         (flat(sums), |dy: FlexTensor, _| [Some(dy.clone()), Some(dy)])
     })
+}
+
+/// The input of both branches of a residual block. burn adds their gradients with vectors only if
+/// the branches part where the dimensions have their stored order.
+pub(crate) fn branch(images: Tensor<4>) -> [Tensor<4>; 2] {
+    if !has_kernels(&images) {
+        return [images.clone(), images];
+    }
+    let stored = channels_last(images);
+    [stored.clone(), stored].map(channels_first)
 }

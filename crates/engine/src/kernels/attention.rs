@@ -18,7 +18,7 @@ use super::linear::linear;
 use super::lines::{Line, transpose};
 use super::operation::{has_kernels, operation};
 use super::plain_attention::plain_attention;
-use super::vector::{LANES, LIGHT_CHUNK, generate, map_tasks};
+use super::vector::{LANES, chunk_of_rows, generate, map_tasks};
 use products::{ROWS, add_by_lanes, add_by_lines};
 use softmax::{softmax, softmax_gradient};
 
@@ -136,7 +136,7 @@ impl Attention {
             },
         );
         from_fn(|output| {
-            let chunk = LIGHT_CHUNK.div_ceil(row) * row;
+            let chunk = chunk_of_rows(row);
             generate(
                 inputs[0].len(),
                 chunk,

@@ -1,4 +1,4 @@
-//! Batch normalisation in training.
+//! Batch normalisation.
 
 use burn::tensor::{Tensor, TensorData, module};
 
@@ -33,6 +33,31 @@ pub(crate) fn batch_norm_train<const D: usize>(
     }
     let (y, statistics) = normalize(channels_last(x), [gamma, beta], epsilon as f32);
     (channels_first(y), statistics)
+}
+
+/// `burn::tensor::module::batch_norm` with the same bits, for a tensor without autodiff.
+///
+/// - `parameters`: gamma, beta, and the running mean and variance.
+pub(crate) fn batch_norm_inference<const D: usize>(
+    x: Tensor<D>,
+    parameters: [Tensor<1>; 4],
+    epsilon: f64,
+) -> Tensor<D> {
+    let [gamma, beta, mean, variance] = parameters;
+    if !has_kernels(&x) {
+        return module::batch_norm(x, gamma, beta, mean, variance, epsilon);
+    }
+
+    let x = channels_last(x);
+    let shape = x.dims();
+    let channels = Channels(shape[D - 1]);
+    let deviation = variance.add_scalar(epsilon).sqrt();
+    let [gamma, beta, mean, deviation] = [gamma, beta, mean, deviation].map(Tensor::into_dispatch);
+    let inputs = [x.into_dispatch(), gamma, beta, mean, deviation];
+    channels_first(operation(inputs, shape, |[x, parameters @ ..]| {
+        let y = channels.normalized(&x, &parameters.map(|values| channels.each(|c| values[c])));
+        (y, |_: &[f32], _| Default::default())
+    }))
 }
 
 /// The channels are the last dimension of `x`.
@@ -122,6 +147,27 @@ impl Channels {
             },
         );
         [0, 1].map(|of| column_sums(parts.iter().map(|part| &part[of][..]), self.0))
+    }
+
+    /// `(x - mean) / deviation * gamma + beta`, rounded after each operation.
+    fn normalized(self, x: &[f32], [gamma, beta, mean, deviation]: &[Vec<f32>; 4]) -> Vec<f32> {
+        let run = self.run();
+        generate(
+            x.len(),
+            chunk_of_rows(run),
+            #[inline(always)]
+            |start, y: &mut [f32]| {
+                for (y, x) in y.chunks_mut(run).zip(x[start..].chunks(run)) {
+                    for (((y, x), mean), deviation) in y.iter_mut().zip(x).zip(mean).zip(deviation)
+                    {
+                        *y = (x - mean) / deviation;
+                    }
+                    for ((y, gamma), beta) in y.iter_mut().zip(gamma).zip(beta) {
+                        *y = *y * gamma + beta;
+                    }
+                }
+            },
+        )
     }
 
     /// `a * (x - mean) + b * other + c`, with a mean and coefficients for each channel.

@@ -11,12 +11,12 @@ use burn::tensor::ops::ConvOptions;
 use burn::tensor::{DType, FloatDType, Tensor, bf16, module};
 use bytemuck::Pod;
 
-use super::matmul::{Matrix, Number, offsets, product, sum_rows};
+use super::matmul::{Matrix, Number, deep_product, offsets, product, sum_rows};
 use super::operation::{
     Values, bias_or_zeros, channels_first, channels_last, flat, has_kernels, on_tensors,
 };
 use super::panels::DenseMatrix;
-use super::vector::{chunk_of_rows, generate};
+use super::vector::{chunk_of_rows, generate, map_tasks};
 use crate::device::half::{in_f32, layer_in_f32};
 use crate::device::is_cpu;
 
@@ -99,7 +99,7 @@ fn on_cpu<T: Number>(conv: Conv, tensors: [DispatchTensor; 3]) -> Tensor<4> {
             let dy = Values::<T>::of(dy);
             let windows = x.matrix(&rows, &columns).transposed();
             let dweight = needs_weight
-                .then(|| flat(product(windows, DenseMatrix::of(&dy, conv.outputs), None)));
+                .then(|| flat(deep_product(windows, DenseMatrix::of(&dy, conv.outputs))));
             let dbias = needs_bias.then(|| flat(sum_rows(&dy, conv.outputs)));
             let dx = needs_x.then(|| flat(conv.input_gradient(&dy, &weight)));
             [dx, dweight, dbias]
@@ -207,7 +207,8 @@ impl Conv {
         let [down, across] = self.axes;
         let sides = self.axes.map(|a| (a.outputs(), a.gradient_padding()));
         let dy = Padded::new(dy, self.outputs, sides);
-        let length = self.images * down.size * across.size * self.inputs;
+        let image = down.size * across.size * self.inputs;
+        let length = self.images * image;
         let mut dx = Vec::new();
         for top in 0..down.stride.min(down.size) {
             for left in 0..across.stride.min(across.size) {
@@ -225,12 +226,20 @@ impl Conv {
                 if down.stride == 1 && across.stride == 1 {
                     return grid;
                 }
-                dx.resize(length, T::zeroed());
-                let pixels = pixels.map(Iterator::collect);
-                let places = positions(self.images, [down.size, across.size], self.inputs, pixels);
-                for (place, pixel) in places.into_iter().zip(grid.chunks(self.inputs)) {
-                    dx[place..][..self.inputs].copy_from_slice(pixel);
+
+                if dx.is_empty() {
+                    dx = generate(length, chunk_of_rows(image), |_, _: &mut [T]| {});
                 }
+                let pixels = pixels.map(Iterator::collect);
+                let places = positions(1, [down.size, across.size], self.inputs, pixels);
+                let images = dx
+                    .chunks_mut(image)
+                    .zip(grid.chunks(places.len() * self.inputs));
+                map_tasks(images, |_, (dx, grid)| {
+                    for (place, pixel) in places.iter().zip(grid.chunks(self.inputs)) {
+                        dx[*place..][..self.inputs].copy_from_slice(pixel);
+                    }
+                });
             }
         }
         dx.resize(length, T::zeroed());
@@ -240,16 +249,25 @@ impl Conv {
     /// The weights in some rows and columns of the kernel, as a matrix with one row for each channel in.
     fn select<T: Number>(&self, weight: &[T], rows: &[usize], columns: &[usize]) -> Vec<T> {
         let depth = rows.len() * columns.len() * self.outputs;
-        let mut selected = Vec::with_capacity(self.inputs * depth);
-        for input in 0..self.inputs {
-            for row in rows {
-                for column in columns {
-                    let start = (row * self.axes[1].kernel + column) * self.inputs + input;
-                    selected.extend_from_slice(&weight[start * self.outputs..][..self.outputs]);
+        let pixels = positions(
+            1,
+            self.axes.map(|a| a.kernel),
+            self.inputs,
+            [rows.to_vec(), columns.to_vec()],
+        );
+        generate(
+            self.inputs * depth,
+            chunk_of_rows(depth),
+            |start, selected: &mut [T]| {
+                for (input, row) in (start / depth..).zip(selected.chunks_mut(depth)) {
+                    for (part, pixel) in row.chunks_mut(self.outputs).zip(&pixels) {
+                        part.copy_from_slice(
+                            &weight[(pixel + input) * self.outputs..][..self.outputs],
+                        );
+                    }
                 }
-            }
-        }
-        selected
+            },
+        )
     }
 }
 

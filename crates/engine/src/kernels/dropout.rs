@@ -1,5 +1,7 @@
 //! Dropout without a stored mask: whether a value is kept follows from a hash of its position and a random key.
 
+use std::ops::Range;
+
 use burn::nn::Dropout;
 use burn::tensor::{Device, Distribution, Tensor};
 
@@ -19,12 +21,7 @@ pub fn dropout<const D: usize>(layer: &Dropout, x: Tensor<D>) -> Tensor<D> {
             values.len(),
             CHUNK,
             #[inline(always)]
-            |start, masked| {
-                for (index, (masked, value)) in masked.iter_mut().zip(&values[start..]).enumerate()
-                {
-                    *masked = value * mask.factor((start as u32).wrapping_add(index as u32));
-                }
-            },
+            |start, masked| mask.apply(start, &values[start..], masked),
         )
     };
     let shape = x.dims();
@@ -33,8 +30,38 @@ pub fn dropout<const D: usize>(layer: &Dropout, x: Tensor<D>) -> Tensor<D> {
     })
 }
 
+/// [`dropout`] on the CPU, for the rows of several virtual shards.
+///
+/// - `masks`: the rows of each shard, and its mask. Empty if the layer drops nothing.
+pub(crate) fn dropout_of_shards(
+    x: Tensor<2>,
+    masks: Vec<(Range<usize>, DropoutMask)>,
+) -> Tensor<2> {
+    if masks.is_empty() {
+        return x;
+    }
+
+    let shape @ [_, width] = x.dims();
+    let masked = move |values: &[f32]| {
+        generate(
+            values.len(),
+            values.len(),
+            #[inline(always)]
+            |_, masked: &mut [f32]| {
+                for (rows, mask) in &masks {
+                    let shard = rows.start * width..rows.end * width;
+                    mask.apply(0, &values[shard.clone()], &mut masked[shard]);
+                }
+            },
+        )
+    };
+    operation([x.into_dispatch()], shape, |[x]| {
+        (masked(&x), move |dy: &[f32], _| [Some(masked(dy))])
+    })
+}
+
 #[derive(Clone, Copy)]
-pub(super) struct DropoutMask {
+pub(crate) struct DropoutMask {
     key: [u32; 2],
     /// A value is dropped if its hash is below this.
     threshold: u32,
@@ -55,6 +82,14 @@ impl DropoutMask {
             threshold: (layer.prob * 2_f64.powi(32)) as u32,
             scale: (1.0 / (1.0 - layer.prob)) as f32,
         })
+    }
+
+    /// - `start`: the position of the first value.
+    #[inline(always)]
+    fn apply(&self, start: usize, values: &[f32], masked: &mut [f32]) {
+        for (index, (masked, value)) in masked.iter_mut().zip(values).enumerate() {
+            *masked = value * self.factor((start as u32).wrapping_add(index as u32));
+        }
     }
 
     /// 0 if the value at this position is dropped.

@@ -4,7 +4,7 @@ use burn::nn::Embedding;
 use burn::tensor::{Int, Tensor};
 
 use super::operation::{has_kernels, operation};
-use super::vector::{LIGHT_CHUNK, generate};
+use super::vector::{CHUNK, chunk_of_rows, generate};
 
 /// `layer.forward(tokens)` for a small table in f32. On a GPU, burn's gradient has one thread for each column, which adds all tokens.
 pub(crate) fn byte_embedding(layer: &Embedding, tokens: Tensor<2, Int>) -> Tensor<3> {
@@ -28,7 +28,7 @@ pub(crate) fn byte_embedding(layer: &Embedding, tokens: Tensor<2, Int>) -> Tenso
         [table.into_dispatch()],
         [rows, positions, width],
         |[table]| {
-            let chunk = LIGHT_CHUNK.div_ceil(width) * width;
+            let chunk = chunk_of_rows(width);
             let y = generate(starts.len() * width, chunk, |start, y: &mut [f32]| {
                 for (y, entry) in y.chunks_mut(width).zip(&starts[start / width..]) {
                     y.copy_from_slice(&table[*entry..][..width]);
@@ -46,7 +46,7 @@ pub(crate) fn byte_embedding(layer: &Embedding, tokens: Tensor<2, Int>) -> Tenso
 /// - `starts`: for each token, the position of its entry.
 fn table_gradient(dy: &[f32], starts: &[usize], [entries, width]: [usize; 2]) -> Vec<f32> {
     // A few neighbouring entries, such as small letters, have most of the tokens.
-    let parts = if dy.len() > LIGHT_CHUNK { 16 } else { 1 };
+    let parts = if dy.len() > CHUNK { 16 } else { 1 };
     generate(
         entries * width,
         entries.div_ceil(parts) * width,

@@ -1,5 +1,8 @@
 //! The dense layer.
 
+use std::ops::Range;
+
+use burn::backend::flex::FlexTensor;
 use burn::backend::{DispatchTensor, TensorMetadata};
 use burn::nn::Linear;
 use burn::tensor::{DType, Tensor, bf16};
@@ -7,9 +10,11 @@ use burn::tensor::{DType, Tensor, bf16};
 use super::cast::cast;
 #[cfg(feature = "gpu")]
 use super::gpu;
-use super::matmul::{Matrix, Number, offsets, product, sum_rows};
+use super::matmul::{BLOCK_DEPTH, Matrix, Number, deep_product, offsets, product, sum_rows};
 use super::operation::{Values, bias_or_zeros, flat, has_kernels, on_tensors};
 use super::panels::DenseMatrix;
+use super::shard_sums::ShardSums;
+use super::vector::has_vectors;
 use crate::device::half::{is_half, layer_in_f32};
 
 /// With fewer rows, packing the weights takes longer than burn's product.
@@ -38,16 +43,59 @@ pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
     let bias = bias_or_zeros(layer.bias.as_ref(), outputs, x.device()).into_dispatch();
     let tensors = [x.into_dispatch(), weight.into_dispatch(), bias];
     match [&tensors[0], &tensors[1]].map(TensorMetadata::dtype) {
-        [DType::BF16, DType::BF16] => dense::<bf16, D>(tensors, inputs, shape),
-        _ => dense::<f32, D>(tensors, inputs, shape),
+        [DType::BF16, DType::BF16] => dense::<bf16, D>(tensors, inputs, shape, parameter_gradients),
+        _ => dense::<f32, D>(tensors, inputs, shape, parameter_gradients),
     }
 }
 
+/// Whether [`linear_of_shards`] can compute a virtual shard with so many rows.
+pub(crate) fn can_fuse_shard(rows: usize) -> bool {
+    has_vectors() && (ROWS_MIN..=BLOCK_DEPTH).contains(&rows)
+}
+
+/// [`linear`] in f32 on the CPU, for the rows of all virtual shards of a subtree. The gradients have
+/// the bits of a separate pass for each shard, added along the tree.
+///
+/// - `shards`: the rows of each shard.
+pub(crate) fn linear_of_shards(layer: &Linear, x: Tensor<2>, shards: &[Range<usize>]) -> Tensor<2> {
+    let weight = layer.weight.val();
+    let [inputs, outputs] = weight.dims();
+    let shape = [x.dims()[0], outputs];
+    let bias = bias_or_zeros(layer.bias.as_ref(), outputs, x.device()).into_dispatch();
+    let tensors = [x.into_dispatch(), weight.into_dispatch(), bias];
+
+    let sums = ShardSums::new(shards);
+    dense::<f32, 2>(tensors, inputs, shape, move |x, dy, _, _| {
+        // The bias is the weight of an input that is always 1.
+        let ones = vec![1.0; shape[0]];
+        [x, &ones].map(|x| Some(flat(sums.weight_gradient(x, dy))))
+    })
+}
+
+/// The gradients of the weights and of the bias, as far as they are needed.
+fn parameter_gradients<T: Number>(
+    x: &[T],
+    dy: &[T],
+    [inputs, outputs]: [usize; 2],
+    [needs_weight, needs_bias]: [bool; 2],
+) -> [Option<FlexTensor>; 2] {
+    let dweight = |x: Matrix<'_, T>| deep_product(x.transposed(), DenseMatrix::of(dy, outputs));
+    [
+        needs_weight.then(|| flat(with_rows(x, inputs, dweight))),
+        needs_bias.then(|| flat(sum_rows(dy, outputs))),
+    ]
+}
+
+/// - `gradients`: as [`parameter_gradients`].
 /// - `tensors`: the input, the weights and the bias. `shape`: that of the output.
 fn dense<T: Number, const D: usize>(
     tensors: [DispatchTensor; 3],
     inputs: usize,
     shape: [usize; D],
+    gradients: impl Fn(&[T], &[T], [usize; 2], [bool; 2]) -> [Option<FlexTensor>; 2]
+    + Send
+    + Sync
+    + 'static,
 ) -> Tensor<D> {
     let outputs = shape[D - 1];
     let format = tensors[0].dtype();
@@ -61,24 +109,13 @@ fn dense<T: Number, const D: usize>(
             let dy = Values::<T>::of(dy);
             let dx =
                 |dy: Matrix<'_, T>| product(dy, DenseMatrix::of_transposed(&weight, outputs), None);
-            let dweight =
-                |x: Matrix<'_, T>| product(x.transposed(), DenseMatrix::of(&dy, outputs), None);
-            let dweight = needs_weight.then(|| flat(with_rows(&x, inputs, dweight)));
-            let dbias = needs_bias.then(|| flat(sum_rows(&dy, outputs)));
+            let [dweight, dbias] =
+                gradients(&x, &dy, [inputs, outputs], [needs_weight, needs_bias]);
             let dx = needs_x.then(|| flat(with_rows(&dy, outputs, dx)));
             [dx, dweight, dbias]
         };
         (flat(y), backward)
     })
-}
-
-/// Multiplies each column by its factor.
-pub(crate) fn scale_columns(x: Tensor<2>, factors: Tensor<1>) -> Tensor<2> {
-    #[cfg(feature = "gpu")]
-    if gpu::fits(&x) {
-        return gpu::dense::scale_columns(x, factors);
-    }
-    x * factors.unsqueeze()
 }
 
 /// Calls `work` with the row-major matrix that has `width` columns.

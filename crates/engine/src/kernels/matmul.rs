@@ -11,12 +11,13 @@ mod tests;
 
 use std::ops::Range;
 
-use burn::tensor::Element;
+use burn::tensor::{DType, Element};
 use bytemuck::Pod;
 
 use super::panels::{DenseMatrix, with_panels};
 use super::tiles::{Operands, TILE_COLUMNS, TILE_ROWS, add_block};
-use super::vector::{column_sums, generate_rectangles, map_tasks};
+use super::vector::{column_sums, generate, generate_rectangles, map_tasks};
+use crate::numbers::threads::threads;
 
 /// Terms of a sum that are added in registers. Changing this changes the last digits of results.
 pub(super) const BLOCK_DEPTH: usize = 256;
@@ -24,8 +25,15 @@ pub(super) const BLOCK_DEPTH: usize = 256;
 const RECTANGLE_MAX: [usize; 2] = [64 * TILE_ROWS, 12 * TILE_COLUMNS];
 /// Packing a value takes about as long as so many multiply-adds.
 const PACKING_COST: usize = 20;
-/// Smaller products, in multiplications, take less time than waking a thread.
+/// Smaller products, in multiplications, take less time than handing a part to another thread.
 const PARALLEL_MIN: usize = 1 << 20;
+/// Threads share the terms of a product whose result has at most so many values, and whose sums have at least so many blocks.
+const SMALL_RESULT_MAX: usize = 40_000;
+const DEEP_BLOCKS_MIN: usize = 8;
+/// The values of the blocks' products that a thread computes before they are added.
+const PARTIAL_VALUES_MAX: usize = 1 << 18;
+/// The values of the result to which a thread adds at a time.
+const ADDED_CHUNK: usize = 2_048;
 
 /// A matrix whose value in row `i` and column `j` is `values[rows[i] + columns[j]]`.
 #[derive(Clone, Copy)]
@@ -119,7 +127,7 @@ pub(super) fn product<T: Number>(
     let threads = if shape[0] * shape[1] * right.depth < PARALLEL_MIN {
         1
     } else {
-        rayon::current_num_threads()
+        threads()
     };
     // Each sum starts at zero, which turns a bias of -0 into 0.
     let bias = column_sums(bias.into_iter(), right.width);
@@ -130,6 +138,53 @@ pub(super) fn product<T: Number>(
         T::multiply(Matrix { rows, ..left }, right, &bias[columns], output);
     };
     generate_rectangles(shape[0], &first, rectangle(shape, threads), &multiply)
+}
+
+/// [`product`] for the gradient of weights, whose sums run over all rows of a batch.
+///
+/// A small result has too few rectangles for the threads, and each rectangle packs the long sides
+/// again. So threads take blocks of terms instead, whose products are then added in their order.
+pub(super) fn deep_product<T: Number>(left: Matrix<'_, T>, right: DenseMatrix<'_, T>) -> Vec<T> {
+    let threads = threads();
+    let length = left.rows.len() * right.width;
+    let blocks = right.depth.div_ceil(BLOCK_DEPTH);
+    // In 16 bits, the product of each block would be rounded.
+    if threads == 1
+        || length > SMALL_RESULT_MAX
+        || blocks < DEEP_BLOCKS_MIN
+        || T::dtype() != DType::F32
+    {
+        return product(left, right, None);
+    }
+
+    let no_bias = vec![0.0; right.width];
+    let multiply = |first: usize, output: &mut [T]| {
+        let right = right.block(first);
+        let columns = &left.columns[first * BLOCK_DEPTH..][..right.depth];
+        let mut rows: Vec<&mut [T]> = output.chunks_mut(right.width).collect();
+        T::multiply(Matrix { columns, ..left }, right, &no_bias, &mut rows);
+    };
+
+    let mut sums = vec![T::zeroed(); length];
+    let at_once = threads * (PARTIAL_VALUES_MAX / length);
+    for first in (0..blocks).step_by(at_once) {
+        let count = at_once.min(blocks - first);
+        let parts = generate(count * length, length, |start, part| {
+            multiply(first + start / length, part)
+        });
+        map_tasks(
+            sums.chunks_mut(ADDED_CHUNK),
+            #[inline(always)]
+            |chunk, sums| {
+                for part in parts.chunks(length) {
+                    for (sum, term) in sums.iter_mut().zip(&part[chunk * ADDED_CHUNK..]) {
+                        *sum = T::round(sum.widen() + term.widen());
+                    }
+                }
+            },
+        );
+    }
+    sums
 }
 
 /// The rows and columns of the output that a thread computes at a time.

@@ -26,7 +26,7 @@ use burn::tensor::{DType, Device, Element, Shape, Tensor, TensorData};
 use bytemuck::Pod;
 
 use super::bf16::{round, widen};
-use super::vector::{LIGHT_CHUNK, chunk_of_rows, generate, has_vectors};
+use super::vector::{CHUNK, chunk_of_rows, generate, has_vectors};
 use crate::device::half::is_half;
 use crate::device::is_cpu;
 
@@ -87,7 +87,7 @@ impl<T: Element + Pod> Values<T> {
         let values: &[T] = self;
         let changed = generate(
             values.len(),
-            LIGHT_CHUNK,
+            CHUNK,
             #[inline(always)]
             |start, changed: &mut [U]| {
                 for (changed, value) in changed.iter_mut().zip(&values[start..]) {

@@ -3,7 +3,7 @@
 use burn::tensor::{Tensor, activation};
 
 use super::operation::{Values, channels_first, channels_last, has_kernels, operation};
-use super::vector::{LIGHT_CHUNK, generate};
+use super::vector::{CHUNK, generate};
 
 /// ReLU of the sum of one or more tensors of the same shape, which is `[rows, features]` or that of images.
 pub(crate) fn relu_of_sum<const N: usize, const D: usize>(terms: [Tensor<D>; N]) -> Tensor<D> {
@@ -45,7 +45,7 @@ pub(crate) fn relu_of_sum<const N: usize, const D: usize>(terms: [Tensor<D>; N])
 fn of_sums(terms: &[Values], change: impl Fn(usize, &mut [f32]) + Sync) -> Vec<f32> {
     generate(
         terms[0].len(),
-        LIGHT_CHUNK,
+        CHUNK,
         #[inline(always)]
         |start, sums: &mut [f32]| {
             for term in terms {

@@ -382,6 +382,31 @@ fn sums_relu_casts_and_embeddings_have_the_bits_of_burn() {
     check_bits(&table, x, ours, |x| table.forward(tokens.clone()) * x);
 }
 
+#[test]
+fn scaling_flattening_and_running_statistics_have_the_bits_of_burn() {
+    let factors = parameter(70, 2);
+    check_bits(
+        &factors,
+        numbers([701, 70], 0),
+        |x| scale_columns(x, factors.val()),
+        |x| x * factors.val().unsqueeze(),
+    );
+
+    let images = numbers([9, 30, 31, 20], 0).permute([0, 3, 1, 2]);
+    check_bits(
+        &None::<Param<Tensor<1>>>,
+        images.clone(),
+        |x| flatten_images(x).unsqueeze(),
+        |x| x.flatten::<2>(1, 3).unsqueeze(),
+    );
+
+    let parameters = [1, 2, 3, 4].map(|seed| numbers([20], seed).abs().inner());
+    let ours = batch_norm_inference(images.clone().inner(), parameters.clone(), 1e-5);
+    let [gamma, beta, mean, variance] = parameters;
+    let burns = module::batch_norm(images.inner(), gamma, beta, mean, variance, 1e-5);
+    assert!(bits(vec![values(ours)]) == bits(vec![values(burns)]));
+}
+
 /// Stored trials were trained with the second way: the kernel in f32 on rounded values, of which each result is rounded once.
 #[test]
 fn layers_in_bf16_have_the_bits_of_those_in_f32_on_rounded_values() {

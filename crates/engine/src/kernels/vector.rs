@@ -8,16 +8,14 @@ use std::ops::Range;
 
 use bytemuck::Pod;
 use pulp::Arch;
-use rayon::prelude::*;
+
+use crate::numbers::threads;
 
 /// Number of values that loops process together: one vector of AVX-512, or two of AVX2.
 pub(super) const LANES: usize = 16;
 
 /// Approximate number of values that a thread processes at a time.
 pub(super) const CHUNK: usize = 1 << 14;
-
-/// The same for loops that do little more than copy. A thread wakes up too slowly to help with fewer values.
-pub(super) const LIGHT_CHUNK: usize = 4 * CHUNK;
 
 /// Whether the processor has vectors with fused multiply-add. Without it, `mul_add` is a slow function call.
 pub(super) fn has_vectors() -> bool {
@@ -59,12 +57,7 @@ pub(super) fn map_tasks<I: Send, T: Send>(
         )
     };
     // One call site, so that `work` is compiled once for each instruction set.
-    let run: &(dyn Fn((usize, I)) -> T + Sync) = &run;
-    if tasks.len() == 1 || rayon::current_num_threads() == 1 {
-        return tasks.enumerate().map(run).collect();
-    }
-    let tasks: Vec<I> = tasks.collect();
-    tasks.into_par_iter().enumerate().map(run).collect()
+    threads::map(tasks.enumerate(), &run)
 }
 
 /// Makes `length` values in chunks of `chunk`, on all threads. `fill` gets the position of a chunk, and the chunk, which is zero.

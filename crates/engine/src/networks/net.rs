@@ -1,5 +1,7 @@
 //! What a trainer needs from a burn model: the conversion of a batch to its input, and a forward pass.
 
+use std::ops::Range;
+
 use bonfire_spec::BatchInput;
 use bonfire_spec::dataset::{InputShape, VOCABULARY};
 use burn::module::Module;
@@ -28,6 +30,11 @@ pub(crate) trait Net: Module + 'static {
     /// On an autodiff device this is a pass for training, with dropout and normalisation by the batch, otherwise for inference.
     fn forward(&self, input: Self::Input, pass: &mut Pass) -> Tensor<2>;
 
+    /// Set if one pass can compute several virtual shards.
+    fn fusable(&self) -> Option<&dyn FusableNet> {
+        None
+    }
+
     /// Metrics in addition to those of the task.
     fn custom_metrics() -> &'static [OwnMetric] {
         &[]
@@ -37,6 +44,15 @@ pub(crate) trait Net: Module + 'static {
     fn custom_loss(&self, _output: &Tensor<2>, _target: &Target) -> Option<Tensor<1>> {
         None
     }
+}
+
+/// A network that computes all virtual shards of a subtree in one pass, in f32 on the CPU.
+pub(crate) trait FusableNet {
+    /// [`Net::forward`] for training, with the bits of a pass for each shard.
+    ///
+    /// - `shards`, `seeds`: for each shard, its rows and the seed of its random numbers.
+    fn forward_shards(&self, input: Tensor<2>, shards: &[Range<usize>], seeds: &[u64])
+    -> Tensor<2>;
 }
 
 /// What a forward pass produces besides its outputs.

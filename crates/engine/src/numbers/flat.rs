@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use pulp::Arch;
-use rayon::prelude::*;
+
+use crate::numbers::threads;
 
 /// Number of values that a thread processes at a time.
 pub(crate) const CHUNK: usize = 16_384;
@@ -44,43 +45,43 @@ impl Layout {
     }
 }
 
-/// Whether a loop over `count` values is faster on several threads.
-pub(crate) fn is_worth_threads(count: usize) -> bool {
-    count >= 4 * CHUNK && rayon::current_num_threads() > 1
+/// Calls `work` with each chunk of `count` values, on all threads if that is faster.
+pub(crate) fn map_chunks<I: Send, T: Send>(
+    count: usize,
+    chunks: Vec<I>,
+    work: &(dyn Fn(I) -> T + Sync),
+) -> Vec<T> {
+    if count < 4 * CHUNK {
+        return chunks.into_iter().map(work).collect();
+    }
+    threads::map(chunks.into_iter(), work)
 }
 
 /// Sum of squares in f64, over fixed chunks in a fixed order, so that it does not depend on the number of threads.
 pub(crate) fn sum_of_squares(values: &[f32]) -> f64 {
-    if is_worth_threads(values.len()) {
-        let parts: Vec<f64> = values.par_chunks(CHUNK).map(chunk_squares).collect();
-        parts.iter().sum()
-    } else {
-        values.chunks(CHUNK).map(chunk_squares).sum()
-    }
+    sum_of_squares_of_pieces(&[values])
 }
 
 /// [`sum_of_squares`] of the values of all pieces, with the same bits as if they were one vector.
-pub(crate) fn sum_of_squares_of_pieces(pieces: &[Vec<f32>]) -> f64 {
-    let mut squares: Vec<f64> = Vec::new();
-    // A chunk that has begun in an earlier piece.
-    let mut open: Vec<f32> = Vec::new();
+pub(crate) fn sum_of_squares_of_pieces(pieces: &[impl AsRef<[f32]>]) -> f64 {
+    // A chunk may have parts of several pieces.
+    let mut chunks: Vec<Vec<&[f32]>> = Vec::new();
+    let mut count = 0;
     for piece in pieces {
-        let missing = (CHUNK - open.len()) % CHUNK;
-        let (start, rest) = piece.split_at(missing.min(piece.len()));
-        open.extend_from_slice(start);
-        if open.len() == CHUNK {
-            squares.push(chunk_squares(&open));
-            open.clear();
+        let mut rest = piece.as_ref();
+        while !rest.is_empty() {
+            let (part, after) = rest.split_at(rest.len().min(CHUNK - count % CHUNK));
+            chunks.resize_with(count / CHUNK + 1, Vec::new);
+            chunks[count / CHUNK].push(part);
+            count += part.len();
+            rest = after;
         }
-        let (whole, end) = rest.split_at(rest.len() / CHUNK * CHUNK);
-        if is_worth_threads(whole.len()) {
-            squares.par_extend(whole.par_chunks(CHUNK).map(chunk_squares));
-        } else {
-            squares.extend(whole.chunks(CHUNK).map(chunk_squares));
-        }
-        open.extend_from_slice(end);
     }
-    squares.extend(open.chunks(CHUNK).map(chunk_squares));
+
+    let squares = map_chunks(count, chunks, &|parts| match parts[..] {
+        [whole] => chunk_squares(whole),
+        _ => chunk_squares(&parts.concat()),
+    });
     squares.iter().sum()
 }
 

@@ -5,11 +5,10 @@
 //! (reordered as in its section 2, as in burn); Sutskever et al. 2013 for momentum.
 
 use bonfire_spec::spec::{OptimizerKind, OptimizerSpec};
-use rayon::prelude::*;
 
 use crate::kernels::vectorized;
 use crate::numbers::blocks::{Block, SharedValues, ValuesMut, blocks};
-use crate::numbers::flat::{CHUNK, is_worth_threads};
+use crate::numbers::flat::{CHUNK, map_chunks};
 
 /// The state of the optimiser for all parameters of a model.
 #[derive(Debug)]
@@ -119,7 +118,7 @@ impl Optimizer {
         let mut chunks = Vec::new();
         let mut count = 0;
         for (values, gradient, lr) in parameters {
-            debug_assert!(values.len() == gradient.len());
+            assert_eq!(values.len(), gradient.len());
             count += values.len();
             let rule = Rule::new(&self.spec, lr, self.steps_taken);
             let values = values.chunks();
@@ -136,11 +135,7 @@ impl Optimizer {
                 });
             }
         }
-        if is_worth_threads(count) {
-            chunks.into_par_iter().for_each(|chunk| chunk.update(scale));
-        } else {
-            chunks.into_iter().for_each(|chunk| chunk.update(scale));
-        }
+        map_chunks(count, chunks, &|chunk| chunk.update(scale));
     }
 }
 

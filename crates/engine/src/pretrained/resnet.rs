@@ -15,7 +15,7 @@ use burn::tensor::{Device, FloatDType, Tensor};
 
 use super::Body;
 use crate::error::TrainError;
-use crate::kernels::{cast, max_pool2d, padded_conv2d, relu_of_sum, scale_columns};
+use crate::kernels::{branch, cast, max_pool2d, padded_conv2d, relu_of_sum, scale_columns};
 use crate::networks::net::{Net, NetInput, Pass};
 
 const STEM_CHANNELS: usize = 64;
@@ -125,13 +125,14 @@ impl ConvWithNorm {
 
 impl ResidualBlock {
     fn forward(&self, input: Tensor<4>) -> Tensor<4> {
-        let first = self.convs[0].forward(input.clone());
+        let [input, shortcut] = branch(input);
+        let first = self.convs[0].forward(input);
         let output = self.convs[1..]
             .iter()
             .fold(first, |x, conv| conv.forward(relu_of_sum([x])));
         match &self.downsample {
-            Some(conv) => relu_of_sum([output, conv.forward(input)]),
-            None => relu_of_sum([output, input]),
+            Some(conv) => relu_of_sum([output, conv.forward(shortcut)]),
+            None => relu_of_sum([output, shortcut]),
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::train::codec;
 use crate::train::local::InnerTrainer;
 use crate::train::model_step::ModelStep;
 use crate::train::trainer::{
-    GradientTrainer, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
+    FusedPass, GradientTrainer, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
 };
 
 /// The weight of a batch's statistics when they are added to the running ones.
@@ -248,6 +248,10 @@ impl<N: Net> GradientTrainer for CpuTrainer<N> {
         let pass = model_step.backward(step, shard, batch, want_loss, accumulated)?;
         self.last_pass = Some(pass.gradients);
         self.add_statistics(pass.statistics, rows)
+    }
+
+    fn fused_pass(&self) -> Option<&dyn FusedPass> {
+        self.model_step.fused_pass()
     }
 
     fn take_shard(&mut self, into: &mut ShardGradient) -> Result<(), TrainError> {

@@ -1,5 +1,7 @@
 //! What all trainers of burn models have in common: the model, its loss, and passes over batches.
 
+mod fused;
+
 use bonfire_spec::dataset::InputShape;
 use bonfire_spec::spec::Spec;
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
@@ -261,15 +263,8 @@ impl<N: Net> ModelStep<N> {
                 Some(loss) => loss.clone().inner(),
                 None => function.loss(output.clone(), target.clone(), batch_target, weights),
             };
-            let tally = &mut counts.tally;
-            if tally.is_empty() {
-                *tally = self.info.empty_tally();
-            }
             let predictions = function.read_predictions(output, target)?;
-            self.info
-                .count(tally, None, &predictions, batch_target, weights);
-            let value = device::read::read(value)?;
-            counts.loss += value.iter::<f32>().next().map_or(0.0, f64::from);
+            self.count(counts, value, &predictions, batch_target, weights)?;
         }
         let gradients = match loss {
             Some(loss) if factor == 1.0 => loss.backward(),
@@ -285,6 +280,26 @@ impl<N: Net> ModelStep<N> {
             gradients: GradientsParams::from_grads(gradients, self.net()?),
             statistics: pass.statistics,
         })
+    }
+
+    /// Adds the loss of a pass and the counts of its metrics to `counts`.
+    fn count(
+        &self,
+        counts: &mut ShardGradient,
+        loss: Tensor<1>,
+        predictions: &[f32],
+        target: &BatchTarget,
+        weights: &[f32],
+    ) -> Result<(), TrainError> {
+        if counts.tally.is_empty() {
+            counts.tally = self.info.empty_tally();
+        }
+        self.info
+            .count(&mut counts.tally, None, predictions, target, weights);
+
+        let loss = device::read::read(loss)?;
+        counts.loss += loss.iter::<f32>().next().map_or(0.0, f64::from);
+        Ok(())
     }
 
     /// Like [`ModelStep::pass`], in half precision.

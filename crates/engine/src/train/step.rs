@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
-use bonfire_collective::Tree;
+use bonfire_collective::{Tree, subtrees};
 use bonfire_spec::Batch;
 
 use crate::error::TrainError;
+use crate::kernels::can_fuse_shard;
 use crate::train::trainer::{GradientTrainer, ShardGradient, StepReport};
 
 /// Computes step `step`: the gradient of each shard, their sum along the fixed tree over `virtual_shards`, and the update.
@@ -67,6 +68,73 @@ fn build_tree(
     report: bool,
 ) -> Result<Tree<ShardGradient>, TrainError> {
     let mut tree = Tree::new(virtual_shards)?;
+    if trainer.fused_pass().is_none() {
+        add_separately(trainer, step, shards, report, &mut tree)?;
+        return Ok(tree);
+    }
+
+    let mut shards = shards.peekable();
+    while let Some((first, batch)) = shards.next() {
+        let count_max = fused_shards(trainer, first, virtual_shards, batch.rows);
+        let mut ahead = vec![(first, batch)];
+        while ahead.len() < count_max
+            && let Some(next) = shards.next_if(|(shard, batch)| {
+                *shard == first + ahead.len() as u32 && can_fuse_shard(batch.rows)
+            })
+        {
+            ahead.push(next);
+        }
+
+        // A further batch of the last shard needs a pass of its own.
+        let last = first + (ahead.len() as u32 - 1);
+        let count = ahead.len() - usize::from(shards.peek().is_some_and(|(next, _)| *next == last));
+        let mut ahead = ahead.into_iter();
+        for node in subtrees(
+            0..virtual_shards,
+            &(first..first.saturating_add(count as u32)),
+        ) {
+            let of_node = ahead.by_ref().take(node.len());
+            match trainer.fused_pass() {
+                Some(pass) if node.len() > 1 => {
+                    let batches: Vec<Batch> = of_node.map(|(_, batch)| batch).collect();
+                    let sum = pass.sum(step, node.start, &batches, report)?;
+                    tree.add_node(node, sum)?;
+                }
+                _ => add_separately(trainer, step, of_node, report, &mut tree)?,
+            }
+        }
+
+        let further = std::iter::from_fn(|| shards.next_if(|(next, _)| *next == last));
+        add_separately(trainer, step, ahead.chain(further), report, &mut tree)?;
+    }
+    Ok(tree)
+}
+
+/// The most virtual shards from `first` on that one pass computes, if each has about `rows` rows.
+pub fn fused_shards(
+    trainer: &dyn GradientTrainer,
+    first: u32,
+    virtual_shards: u32,
+    rows: usize,
+) -> usize {
+    match trainer.fused_pass() {
+        Some(pass) if can_fuse_shard(rows) => {
+            let fitting = u32::try_from(pass.rows_max() / rows).unwrap_or(u32::MAX);
+            let nodes = subtrees(0..virtual_shards, &(first..first.saturating_add(fitting)));
+            nodes.first().map_or(1, ExactSizeIterator::len)
+        }
+        _ => 1,
+    }
+}
+
+/// Adds shards to the tree, with a pass for each batch.
+fn add_separately(
+    trainer: &mut dyn GradientTrainer,
+    step: u64,
+    shards: impl Iterator<Item = (u32, Batch)>,
+    report: bool,
+    tree: &mut Tree<ShardGradient>,
+) -> Result<(), TrainError> {
     accumulate_shards(trainer, step, shards, report, |trainer, shard, has_rows| {
         if !has_rows {
             return Ok(tree.add_empty(shard)?);
@@ -78,8 +146,7 @@ fn build_tree(
         let mut part = ShardGradient::default();
         trainer.take_shard(&mut part)?;
         Ok(tree.add(shard, part)?)
-    })?;
-    Ok(tree)
+    })
 }
 
 /// Computes the gradient of each shard and calls `add` with it, or with `None` if the shard has no rows.

@@ -26,7 +26,7 @@ pub(crate) struct TorchTrainer<N> {
 impl<N: Net> TorchTrainer<N> {
     /// - `inner`: the same model in burn, which owns the weights.
     pub fn new(inner: CpuTrainer<N>, config: &TrainerConfig<'_>) -> TorchTrainer<N> {
-        tch::set_num_threads(crate::device::numerics::threads() as i32);
+        tch::set_num_threads(crate::numbers::threads::threads() as i32);
         let net = TorchNet::new(config, &inner.info().layout);
         TorchTrainer {
             inner,

@@ -164,6 +164,11 @@ pub trait GradientTrainer: Trainer {
         want_loss: bool,
     ) -> Result<(), TrainError>;
 
+    /// Set if one pass can compute several virtual shards.
+    fn fused_pass(&self) -> Option<&dyn FusedPass> {
+        None
+    }
+
     /// Moves what was accumulated since the last call to `into`.
     ///
     /// # Errors
@@ -212,6 +217,24 @@ pub trait GradientTrainer: Trainer {
         let text = "this trainer does not return raw outputs";
         Err(TrainError::Backend(text.to_owned()))
     }
+}
+
+/// Computes all virtual shards of a subtree at once, with the bits of a pass for each shard.
+pub trait FusedPass {
+    /// Maximum number of rows in a pass.
+    fn rows_max(&self) -> usize;
+
+    /// The sum of a subtree, which has one of `batches` for each shard.
+    ///
+    /// # Errors
+    /// See [`GradientTrainer::accumulate`].
+    fn sum(
+        &self,
+        step: u64,
+        first_shard: u32,
+        batches: &[Batch],
+        want_loss: bool,
+    ) -> Result<ShardGradient, TrainError>;
 }
 
 /// Training rows that are sorted into bins. Only the trainer knows their form. Clones share them.

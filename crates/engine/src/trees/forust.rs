@@ -17,6 +17,7 @@ use super::tree::{Code, Node, Tree};
 use crate::error::TrainError;
 use crate::metrics::loss_function::LossFunction;
 use crate::numbers::shapes::feature_ranges;
+use crate::numbers::threads::threads;
 
 /// A column with more categories becomes a [`Code`] for each output, unless that would give more features.
 const ONE_HOT_MAX: usize = 16;
@@ -211,7 +212,7 @@ impl ForustRows {
             &splitter,
             usize::MAX,
             settings.depth as usize,
-            is_large && rayon::current_num_threads() > 1,
+            is_large && threads() > 1,
             match sample.other_rows {
                 [] => &SampleMethod::None,
                 _ => &SampleMethod::Random,

@@ -6,6 +6,7 @@ use rayon::prelude::*;
 
 use super::split::Sums;
 use super::table::{LANES, Table};
+use crate::numbers::threads::threads;
 
 /// With fewer values (rows times columns), work stays on its thread.
 const PARALLEL_VALUES_MIN: usize = 1 << 16;
@@ -38,7 +39,7 @@ impl<'a> HistogramLayout<'a> {
         let mut layout = HistogramLayout {
             columns: Vec::new(),
             tiles: Vec::new(),
-            has_threads: rayon::current_num_threads() > 1,
+            has_threads: threads() > 1,
         };
         let mut start = 0;
         for columns in columns.chunk_by(|a, b| a / LANES == b / LANES) {

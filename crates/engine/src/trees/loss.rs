@@ -5,6 +5,7 @@ use bonfire_spec::batch::weight_of;
 use rayon::prelude::*;
 
 use crate::metrics::loss_function::LossFunction;
+use crate::numbers::threads::threads;
 
 /// The probabilities of this many rows are computed on one thread.
 const TASK_ROWS: usize = 1 << 12;
@@ -130,7 +131,7 @@ pub(super) fn predictions(
             *log_p = softmax(logits, labels.get(row).copied());
         }
     };
-    if log_p.len() > TASK_ROWS && rayon::current_num_threads() > 1 {
+    if log_p.len() > TASK_ROWS && threads() > 1 {
         let tasks = predicted.par_chunks_mut(TASK_ROWS * classes);
         tasks
             .zip(log_p.par_chunks_mut(TASK_ROWS))

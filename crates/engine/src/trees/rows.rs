@@ -17,6 +17,7 @@ use crate::metrics::loss_function::LossFunction;
 use crate::numbers::flat::sum_of_squares;
 use crate::numbers::random::Random;
 use crate::numbers::shapes::{check_length, feature_ranges};
+use crate::numbers::threads::threads;
 
 /// The training rows of trees, sorted into bins. They depend only on the prepared rows and on the way to grow trees, so trials with other
 /// settings of the model or the loss can share them.
@@ -169,7 +170,7 @@ impl Rows {
                         sum_of_squares(&first),
                     )
                 };
-                let grown: Vec<_> = if learned.len() > 1 && rayon::current_num_threads() > 1 {
+                let grown: Vec<_> = if learned.len() > 1 && threads() > 1 {
                     learned.into_par_iter().map(of_output).collect()
                 } else {
                     learned.map(of_output).collect()

@@ -4,7 +4,7 @@
 //! `BONFIRE_TORCH` set to what `scripts/pytorch.sh` prints.
 #![allow(dead_code, clippy::unwrap_used, clippy::print_stdout)]
 
-mod cases;
+pub mod cases;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -36,6 +36,7 @@ struct State {
     /// The sockets of clients that want to attach.
     clients: Vec<BlobSocket>,
     are_gpus_idle: bool,
+    lent_cores: usize,
 }
 
 impl Inbox {
@@ -68,6 +69,7 @@ impl Inbox {
             ExecutorOrder::End { save } => state.end = Some(state.end.unwrap_or(true) && save),
             ExecutorOrder::Meet(peers) => state.peers = Some(peers),
             ExecutorOrder::GpusIdle(are_idle) => state.are_gpus_idle = are_idle,
+            ExecutorOrder::Lend(cores) => state.lent_cores = cores,
             ExecutorOrder::Attach(socket) => state.clients.push(socket),
             order => {
                 // Orders that the previous attempt did not see before its end must not affect this one.
@@ -76,6 +78,7 @@ impl Inbox {
                     state.peers = None;
                     state.clients.clear();
                     state.are_gpus_idle = false;
+                    state.lent_cores = 0;
                 }
                 state.queue.push_back(order);
             }
@@ -131,6 +134,11 @@ impl Inbox {
 
     pub fn are_gpus_idle(&self) -> bool {
         self.lock().are_gpus_idle
+    }
+
+    /// See [`ExecutorOrder::Lend`].
+    pub fn lent_cores(&self) -> usize {
+        self.lock().lent_cores
     }
 
     pub fn has_new_peers(&self) -> bool {

@@ -16,6 +16,7 @@ use bonfire_domain::metric::Point;
 use bonfire_domain::order::{Peer, StartOrder};
 use bonfire_domain::pace::Pace;
 use bonfire_domain::spec::DeviceSpec;
+use bonfire_domain::time_use::TimeUse;
 use bonfire_domain::{AttemptId, Digest};
 use bonfire_launch::container::runtime::Engine;
 use bonfire_launch::ports::PortRange;
@@ -58,6 +59,8 @@ pub enum ExecutorOrder {
     Attach(BlobSocket),
     /// Whether all GPUs of the attempt are known to be idle. Comes with each measurement of what the attempt uses.
     GpusIdle(bool),
+    /// The number of cores that the attempt may use besides its own, until the next such order.
+    Lend(usize),
 }
 
 /// Start an attempt. All files that it needs are on this machine, except for rows that are read in pieces.
@@ -76,6 +79,19 @@ pub struct Begin {
     pub member: Option<MemberInfo>,
     /// Set if a built-in model trains on a GPU.
     pub gpu: Option<LocalGpu>,
+    pub threads: Threads,
+}
+
+/// The threads with which a model computes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Threads {
+    /// The threads with which its executor was started.
+    #[default]
+    OfProcess,
+    /// For a model whose bits may depend on the number. The attempt gets a process of its own.
+    Fixed(usize),
+    /// The model may borrow cores besides the cores of its own slots.
+    Elastic { own: usize, worker_cores: usize },
 }
 
 /// How a built-in model uses a GPU. Such an attempt gets a process of its own, whose end frees the GPU's memory.
@@ -283,6 +299,8 @@ pub enum ExecutorMessage {
     Points(Vec<Point>),
     /// How this member of a group has spent its last steps.
     Pace(Pace),
+    /// How a built-in model has spent the time since the last such message.
+    TimeUse(TimeUse),
     /// The objective at an evaluation.
     Observed {
         step: u64,

@@ -262,10 +262,9 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
         let message = format!("{gpu} is neither a fraction of one GPU nor a whole number of GPUs");
         push(&["resources.gpu"], message);
     }
-    if !is_program && spec.resources.slots > 1 {
-        let message =
-            "only your own programs can use several slots; built-in models use one".to_owned();
-        push(&["resources.slots"], message);
+    if gpu > 0.0 && spec.has_slots_for_model() {
+        let message = "has no effect on a GPU, which comes with its share of the cores; remove it";
+        push(&["resources.slots"], message.to_owned());
     }
     let workers = spec.resources.workers;
     let shards = spec.virtual_shards();

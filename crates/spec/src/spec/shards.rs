@@ -15,6 +15,10 @@ const NORMALISED_ROWS_MIN: u32 = 16;
 const SMALL_PASS_VALUES: u64 = 1 << 20;
 /// From this number of parameters on, training saves memory at some cost in time.
 pub const LARGE_MODEL_PARAMETERS: u64 = 1 << 22;
+/// On a CPU, moving a weight through a pass takes about as long as so many of its multiply-adds.
+const WEIGHT_PRODUCTS: f64 = 20.0;
+/// The multiply-adds that a GPU could do while a layer is launched, assuming 20 µs and 10 TFLOP/s.
+const LAUNCH_PRODUCTS: f64 = 1e8;
 
 impl Spec {
     /// Number of virtual shards in a batch. Stored sweeps depend on this meaning of `auto`; new ones may get a number instead.
@@ -33,6 +37,11 @@ impl Spec {
     /// stored by their index.
     pub fn has_sharded_rows(&self) -> bool {
         self.train.rows_version == Some(2)
+    }
+
+    /// Whether a model that is no program of a user reserves several slots.
+    pub fn has_slots_for_model(&self) -> bool {
+        self.program.is_none() && self.resources.slots > 1
     }
 
     /// Number of rows in a training pass: the largest virtual shard of a full batch.
@@ -77,6 +86,24 @@ impl Spec {
             width.saturating_mul(layer.count.saturating_mul(layer.positions))
         });
         values.fold(0, u64::saturating_add)
+    }
+
+    /// An estimate of the rows whose arithmetic takes as long as the fixed cost of a pass. On a CPU,
+    /// that cost is to read the weights and write their gradient. On a GPU, it is to launch the
+    /// kernels. `None` if the layers are not known.
+    pub fn overhead_rows(&self, input: &InputShape, outputs: u64) -> Option<f64> {
+        let mut overhead = 0.0;
+        let mut per_row = 0.0;
+        for layer in self.model.layers(input, outputs) {
+            let values = layer.count as f64 * layer.inputs as f64 * layer.outputs as f64;
+            per_row += values * layer.positions as f64;
+            if self.resources.gpu > 0.0 {
+                overhead += layer.count as f64 * LAUNCH_PRODUCTS;
+            } else if layer.has_weights {
+                overhead += values * WEIGHT_PRODUCTS;
+            }
+        }
+        (per_row > 0.0).then(|| overhead / per_row)
     }
 
     /// Whether training on the CPU waits until a checkpoint is written. Otherwise it needs a second copy of the weights and of the

@@ -3,16 +3,47 @@
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Member, SlotInfo, StartOrder};
 use bonfire_domain::placement::{Skip, is_mig_slice, slots_needed, trains_on_gpu};
-use bonfire_domain::spec::{Spec, Torchrun};
+use bonfire_domain::spec::{EngineSpec, ModelSpec, Spec, Torchrun};
 use bonfire_domain::{Slot, WorkerId};
 use bonfire_runtime::machine;
-use bonfire_runtime::protocol::frames::{LocalGpu, LocalProgram, MemberInfo};
+use bonfire_runtime::protocol::frames::{LocalGpu, LocalProgram, MemberInfo, Threads};
 
 use super::{Loader, LoaderRequest};
 use crate::gpus;
 use crate::launch::THREADS_VARIABLE;
 
 impl Loader {
+    pub fn worker_cores(&self) -> usize {
+        self.host.cores
+    }
+
+    /// The cores that come with the slots of an attempt, or of one of its members.
+    pub fn cores_of(&self, order: &StartOrder, spec: &Spec) -> usize {
+        let slots = self.slots_from(order, order.slot, spec);
+        machine::threads(self.host.cores, &self.host.slots, &slots)
+    }
+
+    pub(super) fn threads_of(&self, order: &StartOrder, spec: &Spec) -> Threads {
+        if spec.program.is_some() || spec.data.is_none() || trains_on_gpu(spec) {
+            return Threads::OfProcess;
+        }
+        // The model may be searched. If the parameters are wrong, the executor reports that.
+        let Ok(trial) = spec.with_parameters(&order.parameters) else {
+            return Threads::OfProcess;
+        };
+
+        let own = self.cores_of(order, spec);
+        if trial.train.engine == EngineSpec::Torch
+            || matches!(trial.model, ModelSpec::Custom { .. })
+        {
+            return Threads::Fixed(own);
+        }
+        Threads::Elastic {
+            own,
+            worker_cores: self.host.cores,
+        }
+    }
+
     /// The GPU on which a built-in model trains. `None` for a program, and for a model that has not asked for a GPU.
     ///
     /// # Errors
@@ -114,7 +145,7 @@ impl Loader {
             .iter()
             .filter(|gpu| local.gpus.contains(&gpu.device));
         local.gpu_nodes = own.filter_map(gpus::Gpu::numa_node).collect();
-        local.threads = machine::threads(host.cores, &host.slots, &slots_from(order.slot));
+        local.threads = self.cores_of(order, spec);
         // Other programs bring their own CUDA, as PyTorch and images do.
         if let Some(gpu) = self
             .gpu_at(order.slot)

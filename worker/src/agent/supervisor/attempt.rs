@@ -55,6 +55,10 @@ pub(super) struct ActiveAttempt {
     pub(super) progress: Progress,
     /// Set while the outputs of its program are stored.
     pub(super) keeping: Option<Keeping>,
+    /// The cores that come with its slots.
+    pub(super) cores: usize,
+    /// The cores that its executor was last lent. `None` if the attempt cannot borrow any.
+    pub(super) lent_cores: Option<usize>,
     /// Its GPUs, such as `cuda:0`.
     pub(super) devices: Vec<String>,
     /// Whether a warning has said that it uses a GPU besides those.
@@ -95,6 +99,8 @@ impl ActiveAttempt {
             upload_task: None,
             progress: Progress::default(),
             keeping: None,
+            cores: 0,
+            lent_cores: None,
             devices: Vec::new(),
             has_used_other_gpu: false,
             epoch: 0.0,

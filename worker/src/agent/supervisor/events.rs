@@ -136,6 +136,9 @@ impl SlotSupervisors {
                 return vec![event_input(slot, WorkerEvent::Imported { id, packages })];
             }
             (ExecutorMessage::Pace(pace), Some(id)) => self.report_pace(slot, id, pace),
+            (ExecutorMessage::TimeUse(time), Some(id)) => {
+                self.report_system(slot, id, time.metrics())
+            }
             (ExecutorMessage::Points(points), Some(id)) => {
                 if let Some((attempt, last)) = self.attempt(slot, id).zip(points.last()) {
                     attempt.epoch = last.epoch;

@@ -92,7 +92,7 @@ impl SlotSupervisors {
         self.report_system(slot, id, metrics);
     }
 
-    fn report_system(&mut self, slot: Slot, id: AttemptId, values: Vec<(String, f64)>) {
+    pub(super) fn report_system(&mut self, slot: Slot, id: AttemptId, values: Vec<(String, f64)>) {
         let Some(epoch) = self.attempt(slot, id).map(|attempt| attempt.epoch) else {
             return;
         };

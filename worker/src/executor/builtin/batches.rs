@@ -1,6 +1,6 @@
 //! Takes batches from a loader. While they have not been downloaded, the attempt waits, but can still be told to end.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bonfire_data::Loader;
 use bonfire_domain::batch::Batch;
@@ -34,16 +34,19 @@ pub(super) fn wait(
 }
 
 /// The next `count` batches with their virtual shards. If they end early, `result` says how the attempt ends; the model must not be saved
-/// then, since the step is incomplete.
+/// then, since the step is incomplete. The time to get the batches is added to `waited`.
 pub(super) fn of_step<'a>(
     loader: &'a mut Option<Loader>,
     trial: &'a Trial<'a>,
     count: usize,
     result: &'a mut Result<(), AttemptEnd>,
+    waited: &'a mut Duration,
 ) -> impl Iterator<Item = (u32, Batch)> {
     (0..count).map_while(move |_| {
         let loader = loader.as_mut().filter(|_| result.is_ok())?;
+        let asked = Instant::now();
         *result = wait(loader, || trial.continue_evaluation());
+        *waited += asked.elapsed();
         result.as_ref().ok()?;
         loader.next().map(|(request, batch)| (request.shard, batch))
     })

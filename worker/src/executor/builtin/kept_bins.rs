@@ -7,6 +7,7 @@ use bonfire_engine::{BinnedRows, RoundTrainer};
 use bonfire_runtime::executor::trial::Trial;
 
 use super::model_data::{EvalSplit, ModelData};
+use super::threads::ThreadControl;
 use super::train::from_train_error;
 
 /// It only has the rows of one trial: one entry, or one for each fold.
@@ -42,6 +43,7 @@ impl KeptBins {
         trial: &Trial<'_>,
         data: &ModelData,
         trainer: &dyn RoundTrainer,
+        threads: &mut ThreadControl,
     ) -> Result<BinnedRows, AttemptEnd> {
         let key = (data.digest, trial.spec.tree_method());
         if let Some((_, rows)) = self.entries.iter().find(|(other, _)| *other == key) {
@@ -50,7 +52,9 @@ impl KeptBins {
         let count = data.rows(EvalSplit::Train);
         let mut downloaded = Ok(());
         eprintln!("sorting {count} rows into bins");
-        let batches = data.read(trial, EvalSplit::Train, 0..count)?;
+        let batches = data
+            .read(trial, EvalSplit::Train, 0..count)?
+            .inspect(|_| threads.take_all(trial));
         let mut batches =
             batches.map_while(|batch| batch.map_err(|end| downloaded = Err(end)).ok());
         let rows = trainer.bin_rows(&data.manifest.encodings, &mut batches);

@@ -1,19 +1,20 @@
 //! The models of a trial with their data: one, or one for each fold. In each epoch of the trial, all models train for an epoch, one after
 //! the other. Metrics are their mean.
 
+mod evaluation;
 #[cfg(test)]
 mod tests;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bonfire_collective::GroupError;
 use bonfire_data::Loader;
 use bonfire_domain::Digest;
-use bonfire_domain::batch::{Batch, mark};
+use bonfire_domain::batch::mark;
 use bonfire_domain::dataset::PreparedManifest;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::spec::{Codec, DeviceSpec, LocalUpdates, Spec};
-use bonfire_engine::step::{add_shards, each_shard, train_step};
+use bonfire_domain::spec::{Codec, DeviceSpec, LARGE_MODEL_PARAMETERS, LocalUpdates, Spec};
+use bonfire_engine::step::{add_shards, each_shard, fused_shards, train_step};
 use bonfire_engine::{
     AnyTrainer, GradientTrainer, MetricName, Snapshot, StepReport, TrainError, TrainerConfig, build,
 };
@@ -23,7 +24,8 @@ use bonfire_runtime::protocol::frames::LocalData;
 use super::batches;
 use super::kept_bins::KeptBins;
 use super::model_data::{EvalSplit, ModelData, from_data_error};
-use super::predictions::Predictions;
+use super::stopwatch::{Activity, Stopwatch};
+use super::threads::ThreadControl;
 use super::train::from_train_error;
 use super::training_group::TrainingGroup;
 
@@ -34,6 +36,8 @@ pub(super) struct Models {
     quantised: Option<LocalUpdates>,
     /// The number of virtual shards of this worker.
     own_shards: usize,
+    threads: ThreadControl,
+    pub stopwatch: Stopwatch,
 }
 
 struct Model {
@@ -53,6 +57,7 @@ impl Models {
         spec: &Spec,
         device: &DeviceSpec,
         data: &[LocalData],
+        mut threads: ThreadControl,
     ) -> Result<Models, AttemptEnd> {
         let mut models = Vec::new();
         let mut first_step = 0;
@@ -84,6 +89,13 @@ impl Models {
             });
             first_step += steps;
         }
+
+        // With a limit, a first step must show how much memory is left for threads.
+        let is_large = |model: &Model| model.trainer.parameters() as u64 >= LARGE_MODEL_PARAMETERS;
+        if models.iter().any(is_large) && spec.resources.memory.is_none() {
+            threads.begin_with_all();
+        }
+
         if models.is_empty() {
             Err(failed(Failure::Unusable, "the trial needs data"))
         } else {
@@ -92,6 +104,8 @@ impl Models {
                 virtual_shards: spec.virtual_shards(),
                 quantised: (spec.train.strategy).filter(|strategy| strategy.codec == Codec::Int8),
                 own_shards: spec.virtual_shards() as usize,
+                threads,
+                stopwatch: Stopwatch::start(),
             })
         }
     }
@@ -151,7 +165,7 @@ impl Models {
         kept.keep_only(&digests, trial.spec.tree_method());
         for Model { data, trainer, .. } in &mut self.models {
             if let AnyTrainer::Rounds(trainer) = trainer {
-                let rows = kept.rows(trial, data, &**trainer)?;
+                let rows = kept.rows(trial, data, &**trainer, &mut self.threads)?;
                 trainer.use_rows(rows).map_err(from_train_error)?;
             }
         }
@@ -200,7 +214,9 @@ impl Models {
         trial: &Trial<'_>,
         step: u64,
     ) -> Result<bool, AttemptEnd> {
-        let Some(loader) = &mut self.model_of(step).0.loader else {
+        self.stopwatch.begin(Activity::Data);
+        let (index, _) = self.model_of(step);
+        let Some(loader) = &mut self.models[index].loader else {
             return Ok(true);
         };
         let waited = batches::wait(loader, || {
@@ -225,19 +241,33 @@ impl Models {
         step: u64,
         report: bool,
     ) -> Result<StepReport, AttemptEnd> {
+        self.stopwatch.begin(Activity::Computing);
+        self.threads.adjust(trial);
+
         let shards = self.virtual_shards;
-        let (model, own_step) = self.model_of(step);
-        let trainer = match &mut model.trainer {
-            AnyTrainer::Rounds(trainer) => {
-                return trainer.round(own_step).map_err(from_train_error);
-            }
-            AnyTrainer::Gradients(trainer) => trainer.as_mut(),
-        };
-        let count = shards as usize * model.data.batches_in_step(own_step);
+        let (index, own_step) = self.model_of(step);
+        let model = &mut self.models[index];
         let mut downloaded = Ok(());
-        let batches = batches::of_step(&mut model.loader, trial, count, &mut downloaded);
-        let step_report = train_step(trainer, own_step, batches, shards, report);
+        let mut for_data = Duration::ZERO;
+        let step_report = match &mut model.trainer {
+            AnyTrainer::Rounds(trainer) => trainer.round(own_step),
+            AnyTrainer::Gradients(trainer) => {
+                let count = shards as usize * model.data.batches_in_step(own_step);
+                let batches = batches::of_step(
+                    &mut model.loader,
+                    trial,
+                    count,
+                    &mut downloaded,
+                    &mut for_data,
+                );
+                train_step(trainer.as_mut(), own_step, batches, shards, report)
+            }
+        };
         downloaded?;
+
+        self.stopwatch.count_as(Activity::Data, for_data);
+        self.threads
+            .record(self.stopwatch.begin(Activity::Computing));
         step_report.map_err(from_train_error)
     }
 
@@ -252,23 +282,34 @@ impl Models {
         step: u64,
         report: bool,
     ) -> Result<Result<StepReport, GroupError>, AttemptEnd> {
+        self.stopwatch.begin(Activity::Computing);
+        self.threads.adjust(trial);
+
         let shards = self.virtual_shards;
-        let own_shards = self.own_shards;
-        let quantised = self.quantised;
-        let (parameters, length) = self.sizes(step);
-        let (model, own_step) = self.model_of(step);
-        let count = own_shards * model.data.batches_in_step(own_step);
-        let mut downloaded = Ok(());
-        let mut of_step = batches::of_step(&mut model.loader, trial, count, &mut downloaded);
-        let started = Instant::now();
-        let mut for_data = Duration::ZERO;
-        let data_time = &mut for_data;
-        let batches = std::iter::from_fn(move || {
-            let asked = Instant::now();
-            of_step.next().inspect(|_| *data_time += asked.elapsed())
-        });
+        let (index, own_step) = self.model_of(step);
+        let model = &mut self.models[index];
         let trainer = in_group(&mut model.trainer).map_err(from_train_error)?;
-        let sum = if let Some(strategy) = quantised {
+        let parameters = trainer.parameters();
+        let length = parameters + trainer.statistics();
+
+        let count = self.own_shards * model.data.batches_in_step(own_step);
+        let mut downloaded = Ok(());
+        let mut for_data = Duration::ZERO;
+        let batches = batches::of_step(
+            &mut model.loader,
+            trial,
+            count,
+            &mut downloaded,
+            &mut for_data,
+        );
+        let mut end_passes = |for_data: Duration| {
+            self.stopwatch.count_as(Activity::Data, for_data);
+            let computing = self.stopwatch.begin(Activity::Exchange);
+            self.threads.record(computing);
+            training_group.count_work(computing + for_data, for_data);
+        };
+
+        let sum = if let Some(strategy) = self.quantised {
             let mut gradients = Vec::new();
             let added = each_shard(trainer, own_step, batches, report, |shard, gradient| {
                 gradients.extend(gradient.map(|sum| (shard, sum.into_int8_sums())));
@@ -276,7 +317,7 @@ impl Models {
             });
             downloaded?;
             added.map_err(from_train_error)?;
-            training_group.count_work(started.elapsed(), for_data);
+            end_passes(for_data);
             training_group.reduce_quantised(
                 step,
                 parameters,
@@ -288,8 +329,9 @@ impl Models {
             let gradients = add_shards(trainer, own_step, batches, shards, report);
             downloaded?;
             let gradients = gradients.map_err(from_train_error)?;
-            training_group.count_work(started.elapsed(), for_data);
-            let sum = training_group.reduce(step, parameters, length, gradients);
+            end_passes(for_data);
+            let sum =
+                training_group.reduce(step, parameters, length, gradients, &mut self.stopwatch);
             sum.map_err(from_train_error)?
         };
         let sum = match sum {
@@ -297,6 +339,8 @@ impl Models {
             Err(error) => return Ok(Err(error)),
         };
         let sum = sum.map_err(from_train_error)?;
+
+        self.stopwatch.begin(Activity::Update);
         let step_report = trainer.apply(own_step, &sum, report);
         let step_report = step_report.map_err(from_train_error)?;
         training_group.keep_report(Some(step_report.clone()));
@@ -304,111 +348,26 @@ impl Models {
         Ok(Ok(step_report))
     }
 
-    /// Number of trainable parameters of the model of step `step`, and of all values in its gradient sums, including batch statistics.
-    fn sizes(&mut self, step: u64) -> (usize, usize) {
-        let trainer = &self.model_of(step).0.trainer;
-        (
-            trainer.parameters(),
-            trainer.parameters() + trainer.statistics(),
-        )
-    }
-
-    /// The model that is trained in a step of the trial, and the number of this step for the model.
-    fn model_of(&mut self, step: u64) -> (&mut Model, u64) {
+    /// The index of the model that is trained in a step of the trial, and the number of this step for the model.
+    fn model_of(&self, step: u64) -> (usize, u64) {
         let steps = self.steps_per_epoch();
         let has_started = |model: &Model| model.first_step <= step % steps;
         let index = self.models.partition_point(has_started) - 1;
-        let model = &mut self.models[index];
-        let own_step = model.own_step(step, steps);
-        (model, own_step)
+        (index, self.models[index].own_step(step, steps))
     }
 
-    /// The metrics on a split of the data, as the mean over all models. Other workers evaluate some of the rows
-    /// ([`Models::help_evaluate`]). If another worker fails, its rows are evaluated here.
-    ///
-    /// # Errors
-    /// How the attempt ends, because of an error or because it was told to.
-    pub(super) fn evaluate(
-        &mut self,
-        trial: &Trial<'_>,
-        split: EvalSplit,
-        step: u64,
-        mut training_group: Option<&mut TrainingGroup>,
-    ) -> Result<Vec<(MetricName, f64)>, AttemptEnd> {
-        if !trial.spec.has_validation() {
-            return Ok(Vec::new());
-        }
-        let mut sums: Vec<(MetricName, f64, f64)> = Vec::new();
-        for Model { data, trainer, .. } in &mut self.models {
-            let workers = training_group.as_ref().map_or(1, |group| group.size());
-            let shares = data.divide(split, workers);
-            let others = Predictions::new(trial, data, trainer.predictions_per_row());
-            // This worker evaluates the first share. The other workers send their predictions for the rest.
-            let rest = Some(shares[0].end..data.rows(split)).filter(|rest| !rest.is_empty());
-            let rest = rest.into_iter().flat_map(|rest| {
-                let received = training_group
-                    .as_mut()
-                    .map(|group| group.receive_predictions(step, others.values_per_row(), &shares));
-                others.batches(split, rest, received.unwrap_or_default())
-            });
-            let mut batches = data.read(trial, split, shares[0].clone())?.chain(rest);
-            let mut continued = Ok(());
-            let mut next_batch = |batch: &mut Batch| match trial
-                .continue_evaluation()
-                .and_then(|()| batches.next().transpose())
-            {
-                Ok(Some(next)) => {
-                    *batch = next;
-                    true
-                }
-                end => {
-                    continued = end.map(drop);
-                    false
-                }
-            };
-            let metrics = trainer.evaluate(&mut next_batch);
-            continued?;
-            for (name, value) in metrics.map_err(from_train_error)? {
-                match sums.iter_mut().find(|(other, ..)| *other == name) {
-                    Some((_, sum, count)) => {
-                        *sum += value;
-                        *count += 1.0;
-                    }
-                    None => sums.push((name, value, 1.0)),
-                }
-            }
-        }
-        let mean = |(name, sum, count)| (name, sum / count);
-        Ok(sums.into_iter().map(mean).collect())
+    /// The number of this worker's virtual shards.
+    pub(super) fn own_shards(&self) -> usize {
+        self.own_shards
     }
 
-    /// Evaluates this worker's share of the rows, and sends the predictions to the first worker.
-    ///
-    /// # Errors
-    /// As [`Models::evaluate`].
-    pub(super) fn help_evaluate(
-        &mut self,
-        trial: &Trial<'_>,
-        split: EvalSplit,
-        step: u64,
-        training_group: &mut TrainingGroup,
-    ) -> Result<(), AttemptEnd> {
-        if !trial.spec.has_validation() {
-            return Ok(());
-        }
-        for Model { data, trainer, .. } in &mut self.models {
-            let share = training_group.own_share(&data.divide(split, training_group.size()));
-            let own = Predictions::new(trial, data, trainer.predictions_per_row());
-            let mut values = Vec::new();
-            for batch in data.read(trial, split, share)? {
-                trial.continue_evaluation()?;
-                let mut batch = batch?;
-                own.append_labels(&batch, &mut values);
-                values.append(&mut trainer.predict(&mut batch).map_err(from_train_error)?);
-            }
-            training_group.send_predictions(step, &values);
-        }
-        Ok(())
+    /// The number of this worker's passes in a step, if each shard has `rows` rows.
+    pub(super) fn passes(&self, rows: usize) -> usize {
+        let AnyTrainer::Gradients(trainer) = &self.models[0].trainer else {
+            return 1;
+        };
+        self.own_shards
+            .div_ceil(fused_shards(&**trainer, 0, self.virtual_shards, rows))
     }
 
     pub(super) fn has_test(&self) -> bool {

@@ -1,8 +1,10 @@
 //! An attempt that trains a built-in model.
 
+mod advice;
 mod failure;
 mod objective;
 mod save;
+mod timing;
 mod together;
 
 use std::thread::JoinHandle;
@@ -23,10 +25,13 @@ use super::hold::wait_while_held;
 use super::kept_bins::KeptBins;
 use super::model_data::EvalSplit;
 use super::models::Models;
+use super::stopwatch::Activity;
+use super::threads::ThreadControl;
 use super::training_group::TrainingGroup;
 use crate::executor::checkpoint_files::{self, LoadError};
 pub(in crate::executor) use failure::from_train_error;
 use objective::explain_missing;
+use timing::TimeReports;
 
 /// At the end of an epoch, the weighted mean over the steps whose results were read.
 const TRAIN_LOSS: &str = "train.loss";
@@ -39,6 +44,7 @@ pub fn run(trial: Trial<'_>, numerics: &str, bins: &mut KeptBins) -> AttemptEnd 
             let end = training.run(bins);
             // A checkpoint that is being written belongs to this attempt, so it is reported before the end.
             let written = training.finish_writing();
+            training.report_last_time();
             let end = match (end, written) {
                 (Ok(AttemptEnd::Reached | AttemptEnd::Yielded), Err(end)) | (Err(end), _) => end,
                 (Ok(end), _) => end,
@@ -81,6 +87,9 @@ struct Training<'a> {
     /// When metrics were last reported, and the number of samples since then.
     last_report: Instant,
     samples: u64,
+    /// The threads of its own slots. Borrowed threads would make the manifests of equal checkpoints differ.
+    own_threads: u32,
+    time_reports: TimeReports,
 }
 
 /// The results of an evaluation.
@@ -101,7 +110,8 @@ impl<'a> Training<'a> {
             ),
             None => (DeviceSpec::Cpu, numerics),
         };
-        let models = Models::open(&trial.spec, &device, &trial.begin.data)?;
+        let threads = ThreadControl::start(&trial);
+        let models = Models::open(&trial.spec, &device, &trial.begin.data, threads)?;
         let mut training = Training {
             steps_per_epoch: models.steps_per_epoch(),
             rows_per_epoch: models.rows_per_epoch(),
@@ -120,8 +130,12 @@ impl<'a> Training<'a> {
             writer: None,
             last_report: Instant::now(),
             samples: 0,
+            own_threads: bonfire_engine::threads() as u32,
+            time_reports: TimeReports::default(),
         };
+        training.models.stopwatch.begin(Activity::Checkpoint);
         training.resume()?;
+        training.models.stopwatch.begin(Activity::Data);
         Ok(training)
     }
 
@@ -266,6 +280,7 @@ impl<'a> Training<'a> {
             if at.last || at.completes(checkpoint.every) || keeps_as_best {
                 self.write_checkpoint(evaluation)?;
             }
+            self.report_time();
             self.trial.report_progress();
         }
         Ok(AttemptEnd::Reached)

@@ -19,6 +19,8 @@ use bonfire_runtime::executor::peers;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::MemberInfo;
 
+use super::stopwatch::{Activity, Stopwatch};
+
 /// After an error, how long to wait for a new member list from the coordinator before connecting to the same workers again.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// If connecting again has not led to a successful step within this time, and no new member list comes, the attempt ends.
@@ -164,6 +166,7 @@ impl TrainingGroup {
         parameters: usize,
         length: usize,
         mut gradients: Vec<(Range<u32>, ShardGradient)>,
+        stopwatch: &mut Stopwatch,
     ) -> Result<Result<Option<ShardGradient>, GroupError>, TrainError> {
         let started = Instant::now();
         let mut reading = Duration::ZERO;
@@ -190,6 +193,7 @@ impl TrainingGroup {
             }
         };
         // A GPU computes until its results are read.
+        stopwatch.count_as(Activity::Computing, reading);
         self.count_work(reading, Duration::ZERO);
         self.count_waiting(started.elapsed().saturating_sub(reading));
         Ok(sum.map(|sum| sum.map(|sum| ShardGradient::from_sums(sum, parameters))))

@@ -20,7 +20,7 @@ impl SweepProgress {
     /// trial is not stopped early.
     fn seconds_for_trials(&self) -> Option<f64> {
         let (done, left, longest) = match self.epochs_left() {
-            Some((left, longest)) => (self.epochs as f64, left, longest),
+            Some((left, longest)) => (self.epochs, left, longest),
             None => {
                 let done = f64::from(self.done());
                 let left = f64::from(self.limit?) - done;
@@ -36,14 +36,14 @@ impl SweepProgress {
     /// The number of remaining epochs: of all trials together, and the maximum of a single trial. `None` if no number is planned.
     fn epochs_left(&self) -> Option<(f64, f64)> {
         let trials = self.rungs.first()?.planned?;
-        let end = self.rungs.last()?.at;
+        let end = self.rungs.last()?.at as f64;
         let mut before = 0;
         let mut planned = 0.0;
         for rung in &self.rungs {
             planned += (rung.at - before) as f64 * f64::from(rung.planned?);
             before = rung.at;
         }
-        let done = self.epochs as f64;
+        let done = self.epochs;
         let started: u32 = self.counts.values().sum();
         let to_start = trials.saturating_sub(started);
         // If more trials than planned continue at the rungs, the plan is too low. New trials probably train as long as the average so far.
@@ -51,12 +51,11 @@ impl SweepProgress {
         let running = self.running.iter();
         let longest = match to_start {
             0 => running
-                .map(|t| end.saturating_sub(t.epochs))
-                .max()
-                .unwrap_or(0),
+                .map(|trial| end - trial.fractional_epochs())
+                .fold(0.0, f64::max),
             _ => end,
         };
-        Some(((planned - done).max(as_before), longest as f64))
+        Some(((planned - done).max(as_before), longest))
     }
 }
 
@@ -72,7 +71,7 @@ mod tests {
     ///
     /// - `running`: the epochs of the running trials.
     #[track_caller]
-    fn check(ended: u32, running: &[u64], slots: u32, epochs: u64, expected: f64) {
+    fn check(ended: u32, running: &[f64], slots: u32, epochs: f64, expected: f64) {
         let counts = [("pruned", ended), ("running", running.len() as u32)];
         let mut progress = progress(&counts, Some(12));
         let rungs = [(1, 12), (3, 4), (9, 1)].map(|(at, planned)| RungDocument {
@@ -81,10 +80,10 @@ mod tests {
             planned: Some(planned),
         });
         progress.rungs = rungs.to_vec();
-        let row = |epochs: &u64| {
+        let row = |epochs: &f64| {
             let row = json!({
-                "trial": "a-1/0", "number": 0, "state": "running", "attempts": 1, "value": null, "epochs": epochs,
-                "parameters": {}, "worker": null, "reason": null
+                "trial": "a-1/0", "number": 0, "state": "running", "attempts": 1, "value": null, "epochs": *epochs as u64,
+                "epochs_trained": epochs, "parameters": {}, "worker": null, "reason": null
             });
             serde_json::from_value(row).unwrap()
         };
@@ -96,13 +95,15 @@ mod tests {
 
     #[test]
     fn the_time_left_follows_from_planned_epochs_and_from_the_trials_so_far() {
-        check(4, &[0], 1, 10, 16.0);
+        check(4, &[0.0], 1, 10.0, 16.0);
         // Trials train longer than planned: six of them have trained 30 epochs.
-        check(5, &[3], 1, 30, 10.0);
+        check(5, &[3.0], 1, 30.0, 10.0);
         // The next trial may train 9 epochs, while three slots are idle.
-        check(9, &[1, 1], 4, 20, 18.0);
+        check(9, &[1.0, 1.0], 4, 20.0, 18.0);
         // The last trial may train 6 more epochs.
-        check(11, &[3], 4, 24, 10.0);
+        check(11, &[3.0], 4, 24.0, 10.0);
+        // Only a quarter of its last epoch is left.
+        check(11, &[8.75], 4, 40.0, 0.25);
     }
 
     #[test]

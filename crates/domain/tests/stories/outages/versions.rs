@@ -11,7 +11,10 @@ use super::program;
 fn check(spec: &Spec, oldest: u32) {
     let named_by_0_3 = vec!["workdir".to_owned()];
     let named_by_0_4 = vec!["workdir".to_owned(), "parameter_file".to_owned()];
-    for (version, names) in [(3, named_by_0_3), (4, named_by_0_4), (5, settings::known())] {
+    let mut named_by_0_5 = settings::known();
+    named_by_0_5.retain(|name| !name.starts_with("resources.slots"));
+    for (version, names) in (3..).zip([named_by_0_3, named_by_0_4, named_by_0_5, settings::known()])
+    {
         assert_eq!(
             settings::check(spec, "it", &names).is_ok(),
             version >= oldest,
@@ -27,7 +30,7 @@ fn check(spec: &Spec, oldest: u32) {
     };
     let entry = command::encode(std::slice::from_ref(&create));
     let stored = command::decode(&entry).unwrap();
-    assert_eq!(entry[0], if oldest == 5 { 3 } else { 2 });
+    assert_eq!(entry[0], [2, 2, 3, 4][oldest as usize - 3]);
     assert_eq!(
         matches!(stored[..], [_, Command::ReleaseSlot { .. }]),
         oldest == 4
@@ -54,4 +57,6 @@ fn a_sweep_keeps_out_exactly_the_versions_that_lack_one_of_its_fields() {
     let mut with_console = parse("");
     with_console.program.as_mut().unwrap().console = true;
     check(&with_console, 4);
+    let model = "kind: sweep\nversion: 1\nname: a\nmodel: { kind: noop }\nresources: { slots: 2 }";
+    check(&spec::check(model.as_bytes(), &[]).unwrap(), 6);
 }

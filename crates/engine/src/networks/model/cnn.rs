@@ -9,7 +9,7 @@ use burn::tensor::{Device, Tensor};
 
 use super::ActivationLayer;
 use super::norm::Norm;
-use crate::kernels::{conv2d, dropout, linear, max_pool2d};
+use crate::kernels::{conv2d, dropout, flatten_images, linear, max_pool2d};
 use crate::networks::net::{Net, Pass};
 
 /// Sizes of a [`Cnn`].
@@ -100,7 +100,7 @@ impl Net for Cnn {
                 None => block.activation.forward(x),
             };
         }
-        let x = linear(&self.dense, x.flatten::<2>(1, 3));
+        let x = linear(&self.dense, flatten_images(x));
         let x = dropout(&self.dropout, self.activation.forward(x));
         linear(&self.output, x)
     }

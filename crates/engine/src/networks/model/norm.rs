@@ -6,12 +6,11 @@
 use bonfire_spec::spec::Norm as NormSpec;
 use burn::module::{Initializer, Module, Param};
 use burn::nn::{GroupNorm, GroupNormConfig, LayerNorm, LayerNormConfig};
-use burn::tensor::module::batch_norm;
 use burn::tensor::{Device, Tensor};
 
 use crate::device::half::in_f32;
 use crate::kernels;
-use crate::kernels::{batch_norm_train, group_norm};
+use crate::kernels::{batch_norm_inference, batch_norm_train, group_norm};
 use crate::networks::net::Pass;
 
 /// Added to variances. burn's layers have the same default.
@@ -53,7 +52,7 @@ impl BatchNorm {
         in_f32(x, |x| {
             if !x.device().is_autodiff() {
                 let [mean, var] = [&self.running_mean, &self.running_var].map(Param::val);
-                return batch_norm(x, gamma, beta, mean, var, EPSILON);
+                return batch_norm_inference(x, [gamma, beta, mean, var], EPSILON);
             }
             let (y, statistics) = batch_norm_train(x, gamma, beta, EPSILON);
             pass.statistics.extend(statistics);
@@ -91,6 +90,10 @@ impl Norm {
             group_norm: (norm == NormSpec::Layer)
                 .then(|| GroupNormConfig::new(1, channels).init(device)),
         }
+    }
+
+    pub fn is_none(&self) -> bool {
+        self.batch_norm.is_none() && self.layer_norm.is_none() && self.group_norm.is_none()
     }
 
     pub fn forward<const D: usize>(&self, mut x: Tensor<D>, pass: &mut Pass) -> Tensor<D> {

@@ -52,7 +52,7 @@ pub(in super::super) const RESOURCES: &[Field] = &[
     Field::new(
         "resources.slots",
         FieldType::int(1, 1_024),
-        "slots per process of your own program, all on one worker; a slot is an equal share of the worker's cores, by default one core",
+        "slots that each process of a trial reserves on its worker; a slot is an equal share of the worker's cores, by default one core. Built-in models also borrow idle cores",
         accessors!(resources.slots),
     ),
     Field::custom(

@@ -76,6 +76,7 @@ fn begin(spec: &Spec, spool: &Path) -> Begin {
         program: None,
         member: None,
         gpu: None,
+        threads: Default::default(),
     }
 }
 
@@ -84,7 +85,8 @@ fn evaluations_report_progress_and_end_when_told_to() {
     let dir = tempfile::tempdir().unwrap();
     let spec = spec::check(SPEC.as_bytes(), &[]).unwrap();
     let data = digits(dir.path(), &spec);
-    let mut models = Models::open(&spec, &DeviceSpec::Cpu, &[data]).unwrap();
+    let mut models =
+        Models::open(&spec, &DeviceSpec::Cpu, &[data], ThreadControl::default()).unwrap();
     let messages = dir.path().join("messages");
     let inbox = Inbox::default();
     let outbox = Outbox::new(File::create(&messages).unwrap());

@@ -8,6 +8,7 @@ use bonfire_runtime::machine::process::lower_priority;
 use bonfire_runtime::protocol::frames::{Content, ExecutorMessage, WrittenCheckpoint};
 
 use super::{Evaluation, Training, from_train_error};
+use crate::executor::builtin::stopwatch::Activity;
 use crate::executor::checkpoint_files;
 
 /// Added to the niceness of the thread that writes checkpoints.
@@ -38,7 +39,7 @@ impl Training<'_> {
             prepared: Some(self.models.data_digest()),
             numerics: self.numerics.clone(),
             exact: self.exact,
-            threads: Some(bonfire_engine::threads()),
+            threads: Some(self.own_threads),
             metrics,
             parts: Vec::new(),
         };
@@ -83,6 +84,7 @@ impl Training<'_> {
     /// # Errors
     /// If it could not be written, the attempt ends, since it could not be resumed later.
     pub(super) fn finish_writing(&mut self) -> Result<(), AttemptEnd> {
+        self.models.stopwatch.begin(Activity::Checkpoint);
         match self.writer.take().map(JoinHandle::join) {
             None | Some(Ok(Ok(()))) => Ok(()),
             // The order to stop ends the wait for space.

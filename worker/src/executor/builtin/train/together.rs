@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Training, from_train_error};
 use crate::executor::builtin::epoch_totals::EpochTotals;
+use crate::executor::builtin::stopwatch::Activity;
 use crate::executor::checkpoint_files::ChunkReader;
 
 /// What a worker that is behind gets from another one, besides the models.
@@ -99,6 +100,7 @@ impl Training<'_> {
         mut error: Option<GroupError>,
         until: u64,
     ) -> Result<Option<StepReport>, AttemptEnd> {
+        self.models.stopwatch.begin(Activity::Exchange);
         loop {
             if let Some(error) = &error {
                 eprintln!("{error}");

@@ -1,0 +1,109 @@
+//! Evaluates the models of a trial, on one worker or several.
+
+use bonfire_domain::batch::Batch;
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_engine::MetricName;
+use bonfire_runtime::executor::trial::Trial;
+
+use super::{Model, Models};
+use crate::executor::builtin::model_data::EvalSplit;
+use crate::executor::builtin::predictions::Predictions;
+use crate::executor::builtin::stopwatch::Activity;
+use crate::executor::builtin::train::from_train_error;
+use crate::executor::builtin::training_group::TrainingGroup;
+
+impl Models {
+    /// The metrics on a split of the data, as the mean over all models. Other workers evaluate some of the rows
+    /// ([`Models::help_evaluate`]). If another worker fails, its rows are evaluated here.
+    ///
+    /// # Errors
+    /// How the attempt ends, because of an error or because it was told to.
+    pub fn evaluate(
+        &mut self,
+        trial: &Trial<'_>,
+        split: EvalSplit,
+        step: u64,
+        mut training_group: Option<&mut TrainingGroup>,
+    ) -> Result<Vec<(MetricName, f64)>, AttemptEnd> {
+        if !trial.spec.has_validation() {
+            return Ok(Vec::new());
+        }
+
+        self.stopwatch.begin(Activity::Evaluation);
+        let mut sums: Vec<(MetricName, f64, f64)> = Vec::new();
+        for Model { data, trainer, .. } in &mut self.models {
+            let workers = training_group.as_ref().map_or(1, |group| group.size());
+            let shares = data.divide(split, workers);
+            let others = Predictions::new(trial, data, trainer.predictions_per_row());
+            // This worker evaluates the first share. The other workers send their predictions for the rest.
+            let rest = Some(shares[0].end..data.rows(split)).filter(|rest| !rest.is_empty());
+            let rest = rest.into_iter().flat_map(|rest| {
+                let received = training_group
+                    .as_mut()
+                    .map(|group| group.receive_predictions(step, others.values_per_row(), &shares));
+                others.batches(split, rest, received.unwrap_or_default())
+            });
+            let mut batches = data.read(trial, split, shares[0].clone())?.chain(rest);
+            let mut continued = Ok(());
+            let mut next_batch = |batch: &mut Batch| match trial
+                .continue_evaluation()
+                .and_then(|()| batches.next().transpose())
+            {
+                Ok(Some(next)) => {
+                    self.threads.adjust_for_evaluation(trial);
+                    *batch = next;
+                    true
+                }
+                end => {
+                    continued = end.map(drop);
+                    false
+                }
+            };
+            let metrics = trainer.evaluate(&mut next_batch);
+            continued?;
+            for (name, value) in metrics.map_err(from_train_error)? {
+                match sums.iter_mut().find(|(other, ..)| *other == name) {
+                    Some((_, sum, count)) => {
+                        *sum += value;
+                        *count += 1.0;
+                    }
+                    None => sums.push((name, value, 1.0)),
+                }
+            }
+        }
+        let mean = |(name, sum, count)| (name, sum / count);
+        Ok(sums.into_iter().map(mean).collect())
+    }
+
+    /// Evaluates this worker's share of the rows, and sends the predictions to the first worker.
+    ///
+    /// # Errors
+    /// As [`Models::evaluate`].
+    pub fn help_evaluate(
+        &mut self,
+        trial: &Trial<'_>,
+        split: EvalSplit,
+        step: u64,
+        training_group: &mut TrainingGroup,
+    ) -> Result<(), AttemptEnd> {
+        if !trial.spec.has_validation() {
+            return Ok(());
+        }
+
+        self.stopwatch.begin(Activity::Evaluation);
+        for Model { data, trainer, .. } in &mut self.models {
+            let share = training_group.own_share(&data.divide(split, training_group.size()));
+            let own = Predictions::new(trial, data, trainer.predictions_per_row());
+            let mut values = Vec::new();
+            for batch in data.read(trial, split, share)? {
+                trial.continue_evaluation()?;
+                self.threads.adjust_for_evaluation(trial);
+                let mut batch = batch?;
+                own.append_labels(&batch, &mut values);
+                values.append(&mut trainer.predict(&mut batch).map_err(from_train_error)?);
+            }
+            training_group.send_predictions(step, &values);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! Sets the threads of a built-in model. The model gets the cores that its worker lends, as far as
+//! no other process uses them, its memory limit allows them, and they make its steps faster.
+
+mod tuner;
+
+use std::time::Duration;
+
+use bonfire_engine::{set_threads, threads};
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::machine::cpu_load::CpuTimes;
+use bonfire_runtime::machine::process::memory;
+use bonfire_runtime::protocol::frames::Threads;
+
+use tuner::Tuner;
+
+/// The kernel counts idle time in ticks of 10 ms, so a shorter measurement would say little.
+const MEASUREMENT_MIN: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct ThreadControl {
+    tuner: Option<Tuner>,
+    /// The start of the current measurement. `None` while the worker lends nothing.
+    measured: Option<CpuTimes>,
+    /// The most threads that the last measurement allows.
+    allowed: usize,
+}
+
+impl ThreadControl {
+    /// Must be called before the model is built.
+    pub fn start(trial: &Trial<'_>) -> ThreadControl {
+        let Threads::Elastic { own, worker_cores } = trial.begin.threads else {
+            return ThreadControl::default();
+        };
+        set_threads(own, worker_cores);
+        ThreadControl {
+            tuner: Some(Tuner::new(own)),
+            measured: CpuTimes::read(),
+            allowed: own,
+        }
+    }
+
+    /// Lets the tuner begin with all cores, for a model whose steps would take seconds on one thread.
+    pub fn begin_with_all(&mut self) {
+        if let Some(tuner) = &mut self.tuner {
+            *tuner = Tuner::new(usize::MAX);
+        }
+    }
+
+    /// Must be called before each step.
+    pub fn adjust(&mut self, trial: &Trial<'_>) {
+        self.set(trial, Tuner::threads);
+    }
+
+    /// Must be called before each batch of an evaluation, which takes no part in the tuner's probes.
+    pub fn adjust_for_evaluation(&mut self, trial: &Trial<'_>) {
+        self.set(trial, |tuner, limit| tuner.fastest(limit));
+    }
+
+    /// Takes all allowed threads, for work that is done only once and so cannot be tuned.
+    pub fn take_all(&mut self, trial: &Trial<'_>) {
+        // The memory that this work needs is not known before the work has run.
+        if trial.spec.resources.memory.is_none() {
+            self.set(trial, |_, limit| limit);
+        }
+    }
+
+    /// Records for how long a step has computed.
+    pub fn record(&mut self, computing: Duration) {
+        if let Some(tuner) = &mut self.tuner {
+            tuner.record(computing.as_secs_f64());
+        }
+    }
+
+    fn set(&mut self, trial: &Trial<'_>, choose: fn(&mut Tuner, usize) -> usize) {
+        let Threads::Elastic { own, worker_cores } = trial.begin.threads else {
+            return;
+        };
+
+        let lent = trial.inbox.lent_cores();
+        if lent == 0 {
+            self.measured = None;
+            self.allowed = own;
+        } else if self
+            .measured
+            .is_none_or(|times| times.at.elapsed() >= MEASUREMENT_MIN)
+        {
+            self.measure(trial.spec.resources.memory);
+        }
+
+        if let Some(tuner) = &mut self.tuner {
+            set_threads(
+                choose(tuner, self.allowed.clamp(own, own + lent)),
+                worker_cores,
+            );
+        }
+    }
+
+    fn measure(&mut self, memory_max: Option<u64>) {
+        let earlier = std::mem::replace(&mut self.measured, CpuTimes::read());
+        let (Some(earlier), Some(now)) = (earlier, self.measured) else {
+            return;
+        };
+        self.allowed = now.free_cores_since(&earlier);
+
+        if let Some(bytes_max) = memory_max {
+            let used = memory::used(std::process::id()).unwrap_or(bytes_max);
+            self.allowed = self
+                .allowed
+                .min(threads_within_memory(threads(), used, bytes_max));
+        }
+    }
+}
+
+impl Drop for ThreadControl {
+    /// An idle executor must not poll for work.
+    fn drop(&mut self) {
+        if self.tuner.is_some() {
+            set_threads(1, 1);
+        }
+    }
+}
+
+/// Twice as many threads need at most twice the memory. Near its limit, a trial borrows nothing.
+fn threads_within_memory(threads: usize, used_bytes: u64, bytes_max: u64) -> usize {
+    if used_bytes <= bytes_max / 2 {
+        2 * threads
+    } else if used_bytes <= bytes_max / 4 * 3 {
+        threads
+    } else {
+        0
+    }
+}
+
+#[test]
+fn threads_only_grow_far_below_the_memory_limit() {
+    let found = [50, 51, 75, 76].map(|used| threads_within_memory(4, used, 100));
+    assert_eq!(found, [8, 4, 4, 0]);
+}
