@@ -28,6 +28,12 @@ if [ "${1:-}" = first-step ]; then
   exec "$(bench/peers/install.sh first-step)" bench/peers/first_step.py "${@:2}"
 fi
 
+if [ "${1:-}" = defaults ]; then
+  # Further arguments are IDs, --models NAME ... and --pairs N.
+  use_binary
+  exec "$(scripts/pytorch.sh)/bin/python" bench/peers/defaults.py "${@:2}"
+fi
+
 if [ "${1:-}" = function ]; then
   # Further arguments are --pairs N, --trials N and --tools bonfire optuna.
   use_binary
