@@ -8,13 +8,6 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 cargo fmt --all --check
 rustfmt --check --edition 2024 patches/*/src/lib.rs examples/tch/src/main.rs
 (cd rust && cargo fmt --check)
-# `scripts/soak.sh features` checks the other sets of features.
-if [ "${RUSTC_WORKSPACE_WRAPPER:-}" = clippy-driver ]; then
-  CLIPPY_ARGS=-Dwarnings cargo build --workspace --all-targets --locked # the tests of .ci/run use this build
-else
-  cargo clippy --workspace --all-targets --locked -- -D warnings
-fi
-scripts/rust-crates.sh build --all-targets
 
 ruff() {
   scripts/python.sh -m ruff format --check "$@"
@@ -71,6 +64,14 @@ else
   echo "the workflows are not checked: install actionlint or micromamba" >&2
 fi
 if command -v shellcheck >/dev/null; then
-  shellcheck scripts/{image,install-for-tests,lint,package,rust-crates,site,test}.sh
+  shellcheck .ci/run scripts/{image,install-for-tests,lint,package,rust-crates,site,test}.sh
   shellcheck --external-sources --shell bash --severity warning scripts/soak.sh tests/support/soak.sh tests/soak/*/run.sh
 fi
+
+# `scripts/soak.sh features` checks the other sets of features.
+if [ "${RUSTC_WORKSPACE_WRAPPER:-}" = clippy-driver ]; then
+  CLIPPY_ARGS=-Dwarnings cargo build --workspace --all-targets --locked # the tests of .ci/run use this build
+else
+  cargo clippy --workspace --all-targets --locked -- -D warnings
+fi
+scripts/rust-crates.sh build --all-targets

@@ -27,9 +27,9 @@ export BONFIRE_SKIPPED="$notes/skipped" # tests add lines with a reason, a tab a
 touch "$BONFIRE_SKIPPED" "$notes/times"
 
 part() { # NAME COMMAND...
-  local TIMEFORMAT=$'%0R\t%0U\t%0S\t'"$1" status=0
-  { time "${@:2}" 2>&3 3>&- || status=$?; } 3>&2 2>"$notes/time"
-  printf '%s\t%s\n' "$(tail -n 1 "$notes/time")" "$status" >>"$notes/times"
+  local TIMEFORMAT=$'%0R\t%0U\t%0S\t'"$1" status=0 file="$notes/time-$BASHPID"
+  { time "${@:2}" 2>&3 3>&- || status=$?; } 3>&2 2>"$file"
+  printf '%s\t%s\n' "$(tail -n 1 "$file")" "$status" >>"$notes/times"
   return "$status"
 }
 
@@ -73,9 +73,6 @@ if [ "$scope" = rust ]; then
 fi
 
 status=0
-# Without --tests, it would also build the examples, which no test runs.
-part "Rust tests" nextest --workspace --tests --no-fail-fast || status=$?
-
 if [ "$scope" = all ]; then
   part "building rust/" scripts/rust-crates.sh build --all-targets
   part "tests of rust/" scripts/rust-crates.sh test --quiet || status=$?
@@ -84,7 +81,14 @@ if [ "$scope" = all ]; then
 else
   mapfile -t tests < <(grep -v '^#' tests/python/core.txt)
 fi
+
+# The Rust tests run while the Python tests wait. In a pipe, unlike in the background, both get Ctrl-C.
+rust_tests() {
+  # Without --tests, it would also build the examples, which no test runs.
+  part "Rust tests" nextest --workspace --tests --no-fail-fast --status-level slow >&2
+}
 # The tests wait about half of their time. Each file stays in one process, because its tests share fleets and servers.
-part "Python tests" scripts/python.sh -m pytest --quiet --numprocesses $((2 * $(nproc))) --maxprocesses 8 --dist loadfile \
+rust_tests 2>"$notes/rust" | part "Python tests" scripts/python.sh -m pytest --quiet --numprocesses $((2 * $(nproc))) --maxprocesses 8 --dist loadfile \
   --no-loadscope-reorder --durations 15 "${tests[@]}" || status=$?
+cat "$notes/rust" >&2
 exit "$status"

@@ -31,7 +31,7 @@ def wait_until(
         assert status is None, f"the process ended with status {status}, before {name(condition)}\n{details()}"
         assert waited < seconds, f"waited {seconds} s for {name(condition)}\n{details()}"
         # Many conditions start a process, which takes processor time from what they wait for.
-        time.sleep(min(max(waited / 10, 0.01), 0.2))
+        time.sleep(min(max(waited / 10, 0.01), max(waited / 30, 0.2), 1))
 
 
 def name(condition: Callable[[], object]) -> str:

@@ -21,6 +21,7 @@ from judges.kinds import CUSTOM, TASKS, Case, kinds_of_schema
 from support import needs
 from support.fleet import fleet
 from support.paths import BONFIRE
+from support.variants import in_soak
 from support.waiting import wait_until
 
 SEEDS = int(os.environ.get("BONFIRE_JUDGE_SEEDS", "3"))
@@ -191,7 +192,7 @@ def search(case, **settings):
 
 
 @pytest.mark.parametrize("action", ["folds", "confirm", "pbt", "fork", "refit", "two workers"])
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", in_soak(KINDS, similar=["linear"]))
 def test_each_way_to_train_works_or_is_refused(new_case, kind, action):
     case = new_case(kind, TASKS[kind][0])
     settings = {"search__objective": {"metric": "valid.loss"}}

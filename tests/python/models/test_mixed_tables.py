@@ -15,6 +15,7 @@ from model_folder import FEATURES, Folder, post
 from support.deployed import Served
 from support.fleet import fleet
 from support.tiny_networks import CLASSES, TEXTS, picture, write_bert, write_resnet
+from support.variants import in_soak
 from support.waiting import wait_until
 
 EMBED = {"title": {"name": "bert", "context": 24}, "body": {"name": "bert", "context": 24}, "photo": {"name": "resnet"}}
@@ -93,7 +94,7 @@ def test_a_linear_model_is_that_of_scikit_learn(here):
     assert title["scale"] == pytest.approx(features.var(axis=0).sum() ** -0.5, rel=1e-3)
 
 
-@pytest.mark.parametrize("kind", MODELS)
+@pytest.mark.parametrize("kind", in_soak(MODELS, similar=["linear"]))
 def test_all_commands_take_the_original_columns(here, kind):
     said = here.run("run", here.write(kind, valid="./new.csv"))
     assert 'the image "photo" is empty' in said and "data.embed.body.context can be up to 40" in said

@@ -28,6 +28,7 @@ from support.tiny_networks import (
     write_bert,
     write_task,
 )
+from support.variants import in_soak
 
 
 @pytest.fixture
@@ -67,7 +68,7 @@ def test_the_body_learns_at_its_own_rate(here, family):
     assert unchanged == {name for name in published if ".running_" in name}
 
 
-@pytest.mark.parametrize("family", ["resnet", "bert", "dinov2"])
+@pytest.mark.parametrize("family", in_soak(["resnet", "bert", "dinov2"], similar=["dinov2"]))
 def test_a_kill_and_a_second_worker_change_no_bit(here, family):
     augment = {} if family == "bert" else {"augment": {"flip": True, "crop": 0.6}}
     run = ["run", here.spec(family, **augment), "--set=train.epochs=3", "--set=train.virtual_shards=2"]
