@@ -213,8 +213,10 @@ def test_a_terminal_has_keys_signals_and_a_size_and_outlasts_its_coordinator(fle
 
     press("", "prompt>")
     press("typed=hunter2; stty size\n", "30 100")
+    # Before each prompt, readline reads the size and writes it back, which would undo a change at that moment.
+    press("while sleep 0.2; do stty size; done\n", "30 100")
     termios.tcsetwinsize(master, (41, 133))
-    press("while sleep 0.2; do stty size; done\n", "41 133")
+    press("", "41 133")
     press("\x03", "prompt>")
     press(f"{sys.executable} -c 'x = 6; breakpoint()'\n", "(Pdb)")
     press("p x * 7\n", "42")
