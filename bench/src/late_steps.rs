@@ -36,12 +36,11 @@ pub fn compare(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         "checkpoint.every=never",
     ];
     let pytorch = Script::of_peer("torch", "late_steps.py");
-    // The slots of a worker share its cores.
-    let slots = std::thread::available_parallelism()?.get() as u16;
+    let workers = std::thread::available_parallelism()?.get() as u16;
     let mut rows = Vec::new();
     for (name, spec, set, data) in models {
         let ours = || {
-            let steps = train(spec, slots, &[set, &common].concat())?;
+            let steps = train(spec, workers, &[set, &common].concat())?;
             Ok([
                 step_ms_within(&steps, EARLY)?,
                 step_ms_within(&steps, LATE)?,

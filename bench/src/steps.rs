@@ -76,24 +76,31 @@ pub fn step_times(metrics: &[Metric]) -> anyhow::Result<Vec<(u64, f64)>> {
 
 /// Trains once in a new fleet and returns the milliseconds per step. The steps are grouped into blocks with one checkpoint or none each;
 /// the result is the mean of the middle half of the blocks, because other processes on the machine lengthen some.
-pub fn step_ms(spec: &Path, slots: u16, set: &[&str]) -> anyhow::Result<f64> {
-    step_ms_in_blocks(spec, slots, set, BLOCK)
+pub fn step_ms(spec: &Path, workers: u16, set: &[&str]) -> anyhow::Result<f64> {
+    step_ms_in_blocks(spec, workers, set, BLOCK)
 }
 
 /// [`step_ms`] with blocks of `block` steps.
-pub fn step_ms_in_blocks(spec: &Path, slots: u16, set: &[&str], block: u64) -> anyhow::Result<f64> {
-    let mut steps = train(spec, slots, set)?;
+pub fn step_ms_in_blocks(
+    spec: &Path,
+    workers: u16,
+    set: &[&str],
+    block: u64,
+) -> anyhow::Result<f64> {
+    let mut steps = train(spec, workers, set)?;
     steps.retain(|(step, _)| *step > WARM_STEPS);
     mean_step_ms(&steps, block)
 }
 
 /// Trains once in a new fleet. Returns the steps in order, with their times in milliseconds.
-pub fn train(spec: &Path, slots: u16, set: &[&str]) -> anyhow::Result<Vec<(u64, f64)>> {
+///
+/// - `workers`: they divide the cores. With slots instead, the trial would borrow all cores.
+pub fn train(spec: &Path, workers: u16, set: &[&str]) -> anyhow::Result<Vec<(u64, f64)>> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
     let spec = spec.to_string_lossy();
-    let slots = slots.to_string();
-    let mut arguments = vec!["run", &spec, "--workers", "1", "--slots", &slots];
+    let workers = workers.to_string();
+    let mut arguments = vec!["run", &spec, "--workers", &workers, "--slots", "1"];
     arguments.extend(set.iter().flat_map(|set| ["--set", set]));
     arguments.extend(["-o", "json"]);
     output(bonfire(&arguments)?.arg("--data").arg(&data))?;

@@ -163,11 +163,10 @@ impl Model<'_> {
             &["checkpoint.every=never", &own[0], &own[1], &own[2]],
         ]
         .concat();
-        // The slots of a worker share its cores.
-        let slots = std::thread::available_parallelism()?.get() as u16 / threads;
+        let workers = std::thread::available_parallelism()?.get() as u16 / threads;
         // Times are stored in milliseconds, which is exact enough for a single step of a wide model.
         let block = if model.starts_with("wide") { 1 } else { BLOCK };
-        let ours = || Ok([step_ms_in_blocks(self.spec, slots.max(1), &set, block)?]);
+        let ours = || Ok([step_ms_in_blocks(self.spec, workers.max(1), &set, block)?]);
         if engine == "torch" && ours().is_err() {
             return Ok(Vec::new()); // built without it
         }
