@@ -154,8 +154,13 @@ def test_a_core_goes_back_to_a_job_a_foreign_process_and_another_worker(tmp_path
 
 @pytest.mark.soak
 def test_run_says_once_that_a_tiny_model_is_faster_on_one_worker(tmp_path):
-    more = {"resources": {"workers": 2}, "limits": {"time": "12s"}}
-    spec = write_spec(tmp_path, 2_000, 8, {"hidden": [256, 256]}, **more)
+    spec = write_spec(tmp_path, 2_000, 8, {"hidden": [256, 256]}, resources={"workers": 2})
     with fleet(tmp_path / "fleet") as running:
-        said = running.attempt("run", spec, *ENDLESS).stderr
-    assert said.count("set resources.workers: 1") == 1, said
+        with subprocess.Popen(running.command("run", spec, *ENDLESS), stderr=subprocess.PIPE, text=True) as run:
+            warning = next(line for line in run.stderr if "much faster" in line)
+            running.run("sweep", "pause", "last")
+            assert "much faster" not in run.stderr.read()
+        assert "set resources.workers: 1 and train.virtual_shards: 1" in warning
+
+        running.run("sweep", "edit", "last", "--set=resources.workers=1", "--set=train.virtual_shards=1")
+        assert not running.json("sweep", "show", "last").get("warnings")

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admit::argument_warnings;
 use crate::cluster::{Sweep, Warning};
+use crate::time_use::PARALLEL_OVERHEAD;
 
 /// The topic of the warning that a program's value belongs to several models, such as folds, and so to no single checkpoint.
 pub const SEVERAL_MODELS: &str = "several-models";
@@ -35,7 +36,16 @@ pub(super) fn reported(sweep: &Sweep) -> Vec<WarningDocument> {
         text: warning.text.clone(),
         trials: warning.trials.iter().map(|n| sweep.label_of(*n)).collect(),
     };
-    sweep.warnings().iter().map(document).collect()
+
+    let spec = &sweep.spec;
+    let has_followed_advice =
+        sweep.is_edited() && spec.virtual_shards() <= u32::from(spec.resources.workers);
+    sweep
+        .warnings()
+        .iter()
+        .filter(|warning| !(has_followed_advice && warning.topic == PARALLEL_OVERHEAD))
+        .map(document)
+        .collect()
 }
 
 /// Also those about the command.

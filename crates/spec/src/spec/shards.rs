@@ -17,6 +17,8 @@ const SMALL_PASS_VALUES: u64 = 1 << 20;
 pub const LARGE_MODEL_PARAMETERS: u64 = 1 << 22;
 /// On a CPU, moving a weight through a pass takes about as long as so many of its multiply-adds.
 const WEIGHT_PRODUCTS: f64 = 20.0;
+/// The same for calling a layer and recording the call for autodiff, which limits a tiny model.
+const CALL_PRODUCTS: f64 = 3e5;
 /// The multiply-adds that a GPU could do while a layer is launched, assuming 20 µs and 10 TFLOP/s.
 const LAUNCH_PRODUCTS: f64 = 1e8;
 
@@ -100,7 +102,7 @@ impl Spec {
             if self.resources.gpu > 0.0 {
                 overhead += layer.count as f64 * LAUNCH_PRODUCTS;
             } else if layer.has_weights {
-                overhead += values * WEIGHT_PRODUCTS;
+                overhead += values * WEIGHT_PRODUCTS + layer.count as f64 * CALL_PRODUCTS;
             }
         }
         (per_row > 0.0).then(|| overhead / per_row)
