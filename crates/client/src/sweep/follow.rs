@@ -5,6 +5,7 @@ use bonfire_domain::view::{SweepDocument, SweepRow};
 use bonfire_proto::client::{ClientError, Fleet, Watch};
 
 use super::progress::SweepProgress;
+use super::progress::time_left::WaitMeter;
 use crate::{Error, documents};
 
 /// For sweeps with more trials, only their counts are read.
@@ -19,6 +20,7 @@ pub struct Followed<'a> {
     time_limit: Option<f64>,
     /// The highest number of running trials so far.
     slots: u32,
+    waits: WaitMeter,
 }
 
 impl Followed<'_> {
@@ -30,6 +32,7 @@ impl Followed<'_> {
             limit,
             time_limit: spec.and_then(|spec| Some(spec.search?.limit.time?.0 as f64 / 1e3)),
             slots: 0,
+            waits: WaitMeter::default(),
         }
     }
 
@@ -86,6 +89,7 @@ impl Followed<'_> {
         self.slots = self.slots.max(progress.count(TrialState::Running));
         progress.time_limit = self.time_limit;
         progress.slots = self.slots;
+        progress.waited_seconds = self.waits.observe(&progress);
         Ok(progress)
     }
 }

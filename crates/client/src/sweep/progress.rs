@@ -1,6 +1,6 @@
 //! The progress of a sweep, as numbers and as a line of text.
 
-mod time_left;
+pub(super) mod time_left;
 
 use std::collections::BTreeMap;
 
@@ -39,6 +39,8 @@ pub struct SweepProgress {
     pub epochs: f64,
     /// The highest number of running trials so far, which is an estimate of the number of slots.
     pub(super) slots: u32,
+    /// The part of `seconds` in which no trial was seen to train.
+    pub(super) waited_seconds: f64,
 }
 
 impl SweepProgress {
@@ -72,6 +74,7 @@ impl SweepProgress {
                 .sum(),
             time_limit: None,
             slots: 0,
+            waited_seconds: 0.0,
         }
     }
 
@@ -94,6 +97,7 @@ impl SweepProgress {
             epochs: 0.0,
             time_limit: None,
             slots: 0,
+            waited_seconds: 0.0,
         }
     }
 
@@ -248,6 +252,7 @@ mod tests {
             epochs: 0.0,
             time_limit: None,
             slots: 0,
+            waited_seconds: 0.0,
         }
     }
 

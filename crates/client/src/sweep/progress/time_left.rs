@@ -1,8 +1,32 @@
 //! Estimates the remaining time of a sweep.
 
+use bonfire_domain::cluster::TrialState;
 use bonfire_domain::view::SweepStatus;
 
 use super::SweepProgress;
+
+/// Adds up the time in which a sweep waits for slots or prepares data. That time says nothing about
+/// the speed of its training.
+#[derive(Default)]
+pub(in crate::sweep) struct WaitMeter {
+    last_seconds: Option<f64>,
+    waited_seconds: f64,
+}
+
+impl WaitMeter {
+    /// Must be called with each new progress. Returns the sum so far.
+    pub fn observe(&mut self, progress: &SweepProgress) -> f64 {
+        // A sweep may have trained before it was first observed.
+        let has_trained = progress.epochs > 0.0 || progress.done() > 0;
+        let start = if has_trained { progress.seconds } else { 0.0 };
+        let since = self.last_seconds.replace(progress.seconds).unwrap_or(start);
+
+        if progress.count(TrialState::Running) as usize <= progress.loading.len() {
+            self.waited_seconds += (progress.seconds - since).max(0.0);
+        }
+        self.waited_seconds
+    }
+}
 
 impl SweepProgress {
     /// Estimates the time until the sweep has done its trials or reaches `limit.time`.
@@ -30,7 +54,7 @@ impl SweepProgress {
         // While the last trial trains, the other slots are idle.
         let left = left.max(longest * f64::from(self.slots));
         let is_running = self.state == SweepStatus::Running && done > 0.0 && left > 0.0;
-        is_running.then(|| self.seconds * left / done)
+        is_running.then(|| (self.seconds - self.waited_seconds) * left / done)
     }
 
     /// The number of remaining epochs: of all trials together, and the maximum of a single trial. `None` if no number is planned.
@@ -65,6 +89,7 @@ mod tests {
     use serde_json::json;
 
     use super::super::tests::progress;
+    use super::WaitMeter;
 
     /// Checks the time left after 10 s of a search with 12 trials and rungs at 1, 3 and 9. On the rungs, 12 + 2 * 4 + 6 * 1 = 26 epochs are
     /// planned.
@@ -104,6 +129,26 @@ mod tests {
         check(11, &[3.0], 4, 24.0, 10.0);
         // Only a quarter of its last epoch is left.
         check(11, &[8.75], 4, 40.0, 0.25);
+    }
+
+    #[test]
+    fn waiting_does_not_count_as_training() {
+        let left = |observations: &[(f64, u32, u32)]| {
+            let mut meter = WaitMeter::default();
+            let mut seconds_left = None;
+            for &(seconds, completed, running) in observations {
+                let counts = [("completed", completed), ("running", running)];
+                let mut progress = progress(&counts, Some(4));
+                progress.seconds = seconds;
+                progress.waited_seconds = meter.observe(&progress);
+                seconds_left = progress.seconds_left();
+            }
+            seconds_left
+        };
+        assert_eq!(left(&[(60.0, 0, 0), (70.0, 1, 1)]), Some(30.0));
+        assert_eq!(left(&[(10.0, 1, 1), (70.0, 1, 0)]), Some(30.0));
+        assert_eq!(left(&[(10.0, 1, 0), (70.0, 1, 0)]), Some(30.0));
+        assert_eq!(left(&[(10.0, 1, 1), (70.0, 2, 1)]), Some(70.0));
     }
 
     #[test]
