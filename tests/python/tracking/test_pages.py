@@ -50,6 +50,7 @@ def test_the_best_trial_is_two_clicks_away(server, page):
     # Charts and the log appear after the heading.
     page.get_by_role("img", name="valid.accuracy").first.wait_for()
     page.get_by_label("Log", exact=True).filter(has_text="reached its target").wait_for()
+    page.get_by_text("exchange 0 %, evaluation").wait_for()
 
 
 def test_trials_can_be_sorted_with_the_keyboard(server, page):

@@ -199,6 +199,7 @@ impl AttemptEvents {
             ExecutorMessage::Ended(end) => self.end = Some(end),
             ExecutorMessage::Started { .. }
             | ExecutorMessage::Progress
+            | ExecutorMessage::TimeUse(_)
             | ExecutorMessage::Storing(_) => {}
             other => panic!("unexpected message {other:?}"),
         }

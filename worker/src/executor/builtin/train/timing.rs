@@ -8,8 +8,8 @@ use super::Training;
 use super::advice::Sharding;
 use crate::executor::builtin::stopwatch::Lap;
 
-/// The seconds between reports. The last number repeats.
-const LAP_SECONDS: [f64; 5] = [1.0, 2.0, 4.0, 8.0, 15.0];
+/// The seconds between reports. The last number repeats. An attempt that is killed loses its last lap.
+const LAP_SECONDS: [f64; 3] = [1.0, 2.0, 4.0];
 
 #[derive(Default)]
 pub(super) struct TimeReports {
