@@ -16,7 +16,7 @@ build_release() { # COMMIT FOLDER
   cp "$2/target/debug/bonfire" "$2/bonfire.part" && mv "$2/bonfire.part" "$2/bonfire"
 }
 
-for commit in ${BONFIRE_RELEASES:-b6fe9fbe b6207bfa 84c50d59}; do
+for commit in ${BONFIRE_RELEASES:-15c28cd1 b6fe9fbe b6207bfa 84c50d59}; do
   folder="$CARGO_TARGET_DIR/released/$commit"
   [ -x "$folder/bonfire" ] || build_release "$commit" "$folder"
   BONFIRE_RELEASED="$folder/bonfire" pytest --quiet -m "released(commit='any') or released(commit='$commit')" \

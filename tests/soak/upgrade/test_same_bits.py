@@ -9,7 +9,7 @@ import pytest
 from support.paths import BONFIRE, RELEASED, ROOT
 from support.tiny_networks import read_weights
 
-pytestmark = [pytest.mark.released(commit="b6fe9fbe"), pytest.mark.released(commit="b6207bfa")]
+pytestmark = [pytest.mark.released(commit=commit) for commit in ["15c28cd1", "b6fe9fbe", "b6207bfa"]]
 
 # The sizes fill no tile of the products, and each network has sums of more than 256 terms.
 IMAGES = {"dataset": "images.jsonl", "label": "label", "image": {"column": "image", "shape": [3, 13, 15]}, "batch": 27}
@@ -21,16 +21,16 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("precision", ["f32", "bf16"])
+@pytest.mark.parametrize("train", [{"precision": "f32"}, {"precision": "bf16"}, {"virtual_shards": 3}], ids=str)
 @pytest.mark.parametrize("kind", CASES)
-def test_a_network_gets_the_released_weights(tmp_path, kind, precision):
+def test_a_network_gets_the_released_weights(tmp_path, kind, train):
     pixels = np.random.default_rng(0).random((100, 3 * 13 * 15)).round(2)
     rows = (json.dumps({"label": number % 3, "image": image.tolist()}) for number, image in enumerate(pixels))
     (tmp_path / "images.jsonl").write_text("\n".join(rows))
     (tmp_path / "text.txt").write_text((ROOT / "configs/data/moby_dick.txt").read_text()[:6000])
     task, data, model = CASES[kind]
     spec = {"kind": "sweep", "version": 1, "name": "a", "task": task, "data": data, "model": {"kind": kind, **model}}
-    (tmp_path / "a.yaml").write_text(json.dumps({**spec, "train": {"epochs": 2, "precision": precision}}))
+    (tmp_path / "a.yaml").write_text(json.dumps({**spec, "train": {"epochs": 2, **train}}))
 
     def weights(binary, name):
         for words in ["run", "a.yaml", "--quiet"], ["checkpoint", "export", "last/0", f"{name}.safetensors"]:
